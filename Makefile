@@ -11,13 +11,13 @@ CARGO_TEST := cargo test --locked --features integration
 INTEGRATION := tools ovsdb hooks agent process
 # Benchmarks run the binary of the lab's image, so that they need no build of their own.
 LAB_BINARY = $(shell source tests/lab/settings.bash && lab_binary)
-RUN_BENCHMARK = OVN_CHASSIS_TEST_BINARY=$(LAB_BINARY) \
-	$(CARGO_TEST) --test process -- --ignored --nocapture
+CARGO_BENCHMARK = OVN_CHASSIS_TEST_BINARY=$(LAB_BINARY) $(CARGO_TEST)
+RUN_BENCHMARK = $(CARGO_BENCHMARK) --test process -- --ignored --nocapture
 SCRIPTS = $(shell git grep -lE '^.!/.*(bash|sh)$$' -- .ci benches hooks release tests ':!*.rs' ':!*.md')
 
 .PHONY: help demo test test-smoke test-full test-unit test-integration test-e2e test-neutron chaos \
-	model model-large fuzz bench bench-packet-loss bench-memory scale lint golden release pin packages tools \
-	image lab-up lab-down lab-kubectl
+	model model-large fuzz bench bench-handover bench-packet-loss bench-memory scale lint golden \
+	release pin packages tools image lab-up lab-down lab-kubectl
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "%-18s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -65,6 +65,11 @@ bench: packages tools ## Compare the duration of a drain with ovn-nbctl and ovn-
 	tests/lab/optimized-cargo bench --bench database
 	tests/lab/build-binary
 	$(RUN_BENCHMARK) --test-threads=1 drain_latency::
+
+bench-handover: packages tools ## Measure the time without new flows (FLOWS=, TUNNELS=)
+	tests/lab/build-binary
+	source tests/lab/settings.bash && \
+		$(CARGO_BENCHMARK) --test agent -- --ignored --nocapture handover_time::
 
 bench-packet-loss: ## Measure packet loss (EVENTS=, STRATEGIES=, IMAGES=, N=3)
 	@benches/packet-loss/run

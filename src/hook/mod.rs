@@ -19,6 +19,7 @@ pub mod install;
 mod migration;
 mod openflow;
 mod ready;
+mod reconnect;
 mod start;
 mod stop;
 mod supervise;

@@ -201,7 +201,7 @@ async fn prepare_handover(pod: &Pod, daemon: Daemon, timeout: Duration) -> anyho
         // The other half of the time is left for the daemon to exit.
         pod.node.save_openflow(remaining(deadline) / 2),
         // Without this list, the successor's tunnels drop packets until their BFD sessions are up.
-        pod.node.save_forwarding_tunnels()
+        pod.node.hand_over_tunnels()
     );
     openflow.and(tunnels)
 }

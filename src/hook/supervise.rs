@@ -1,6 +1,7 @@
 //! The duties of PID 1 while its daemon runs: reaping orphans, turning SIGTERM into a graceful
 //! shutdown, and keeping the container alive until the preStop hook has finished.
 
+use std::future::pending;
 use std::os::unix::process::ExitStatusExt;
 use std::pin::pin;
 use std::process::{ExitCode, ExitStatus};
@@ -10,6 +11,7 @@ use anyhow::Context;
 use futures::StreamExt;
 use nix::errno::Errno;
 use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid, waitpid};
+use nix::unistd::Pid;
 use ovn_chassis_runtime::ops::Shutdown;
 use ovn_chassis_runtime::ops::one_thread::sleep_until;
 use signal_hook::consts::{SIGCHLD, SIGTERM};
@@ -17,6 +19,7 @@ use signal_hook_tokio::Signals;
 use tokio::process::Child;
 use tokio::time::{sleep, timeout};
 
+use super::reconnect::suspend_during_restarts;
 use super::stop::{release_if_last, stop_daemon};
 use super::tunnels::TunnelOverrides;
 use crate::host::changes::Changes;
@@ -45,7 +48,7 @@ pub(super) enum Exit {
 /// Runs until the daemon exits.
 ///
 /// For `ovs-vswitchd`, this also restores the saved OpenFlow rules, and runs the watchdog of
-/// `flow-restore-wait`.
+/// `flow-restore-wait`. `ovn-controller` is suspended while it has nothing to connect to.
 pub(super) async fn supervise(
     pod: &Pod,
     daemon: Daemon,
@@ -61,6 +64,12 @@ pub(super) async fn supervise(
     let mut is_restoring = daemon == Daemon::OvsVswitchd;
     let mut next_check = (daemon == Daemon::OvsVswitchd).then(Instant::now);
     let mut overrides = None;
+    let mut suspensions = Box::pin(async {
+        match pid.filter(|_| daemon == Daemon::OvnController) {
+            Some(pid) => suspend_during_restarts(pod, Pid::from_raw(pid)).await,
+            None => pending().await,
+        }
+    });
 
     let status = loop {
         tokio::select! {
@@ -69,7 +78,10 @@ pub(super) async fn supervise(
             }
             () = &mut restore, if is_restoring => is_restoring = false,
             _ = sigchld.next(), if !is_restoring => reap_orphans(pid),
+            never = &mut suspensions => match never {},
             () = shutdown.requested() => {
+                // A suspended daemon could not answer `exit`.
+                drop(suspensions);
                 stop_on_signal(pod, daemon, &mut child).await?;
                 return Ok(Exit::Requested);
             }
@@ -85,6 +97,7 @@ pub(super) async fn supervise(
             }
         }
     };
+    drop(suspensions);
 
     let is_stopping = Changes::watch(&pod.node.state_dir)
         .wait_until(hook_start_timeout(status), || pod.is_stopping(daemon))

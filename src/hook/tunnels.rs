@@ -3,15 +3,16 @@
 //! New sessions start in the Down state, so the node would otherwise drop packets to its gateways.
 //!
 //! 1. The preStop hook saves the names of the tunnels that are forwarding.
-//! 2. The new entrypoint forces these tunnels to forward. It removes each override when the session
-//!    comes up or times out.
+//! 2. The new entrypoint forces these tunnels to forward. The agent does not clear
+//!    `flow-restore-wait` before that. Each override is removed when the session comes up or times
+//!    out.
 //! 3. The agent reports Open vSwitch as not ready while any of these sessions is pending.
 //!
-//! A tunnel that was down stays down, because its peer may be dead. Only PID 1 sets overrides: the
-//! daemon dies with it, so an override never outlasts a crash. A killed daemon leaves no list, and
-//! nothing is overridden.
+//! One command overrides all tunnels. Those that were down lose their override again before the flag
+//! is cleared, because their peers may be dead. Only PID 1 sets overrides: the daemon dies with it,
+//! so an override never outlasts a crash. A killed daemon leaves no list, and nothing is overridden.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::process::Child;
@@ -22,9 +23,13 @@ use crate::host::lock::{LockError, read_state, replace_state};
 use crate::host::pod::Node;
 use crate::host::warm_restart::{FLOW_RESTORE_WAIT_TIMEOUT, uptime};
 use crate::ovs::appctl::AppctlError;
-use crate::ovs::tunnels::{Forwarding, Session, fetch_sessions, mark_sessions_up, set_forwarding};
+use crate::ovs::openflow::has_created_bridges;
+use crate::ovs::tunnels::{
+    Session, fetch_sessions, mark_sessions_up, override_all, remove_override,
+};
 
-/// State file with the tunnels that were forwarding when `ovs-vswitchd` was stopped.
+/// State file with the tunnels that were forwarding when `ovs-vswitchd` was stopped, until they
+/// forward again.
 const FORWARDING_FILE: &str = "tunnels";
 /// State file with the tunnels whose sessions the new `ovs-vswitchd` has to bring up.
 const PENDING_FILE: &str = "tunnels.awaited";
@@ -49,7 +54,16 @@ impl Node {
         fetch_sessions(&Daemon::OvsVswitchd.control_socket(&self.dirs)).await
     }
 
-    /// Records which tunnels are forwarding, before `ovs-vswitchd` stops.
+    /// Leaves the list for the successor, before `ovs-vswitchd` stops. A daemon that has not got its
+    /// predecessor's tunnels yet knows less than that list, and passes it on.
+    pub(super) async fn hand_over_tunnels(&self) -> anyhow::Result<()> {
+        if self.is_tunnel_restore_pending() {
+            return Ok(());
+        }
+        self.save_forwarding_tunnels().await
+    }
+
+    /// Records which tunnels are forwarding.
     pub(super) async fn save_forwarding_tunnels(&self) -> anyhow::Result<()> {
         let names: Vec<String> = self
             .fetch_bfd_sessions()
@@ -132,14 +146,27 @@ impl Node {
         Ok(parse_tunnel_list(&text, uptime(), max_age))
     }
 
-    /// Consumes the list of the previous `ovs-vswitchd`, and marks its tunnels as pending.
-    fn take_forwarding_tunnels(&self) -> Result<Vec<String>, LockError> {
+    /// Returns the list of the previous `ovs-vswitchd`, and marks its tunnels as pending.
+    fn await_forwarding_tunnels(&self) -> Result<Vec<String>, LockError> {
         let names = self.read_tunnel_list(FORWARDING_FILE, STALE_LIST_THRESHOLD)?;
         if !names.is_empty() {
-            self.write_tunnel_list(FORWARDING_FILE, &[])?;
             self.write_tunnel_list(PENDING_FILE, &names)?;
         }
         Ok(names)
+    }
+
+    /// Whether the tunnels of the previous `ovs-vswitchd` have yet to be forced to forward.
+    pub fn is_tunnel_restore_pending(&self) -> bool {
+        self.read_tunnel_list(FORWARDING_FILE, STALE_LIST_THRESHOLD)
+            .is_ok_and(|names| !names.is_empty())
+    }
+
+    fn finish_tunnel_restore(&self) {
+        if self.is_tunnel_restore_pending()
+            && let Err(error) = self.write_tunnel_list(FORWARDING_FILE, &[])
+        {
+            tracing::warn!("new connections may wait for the timeout of the restart: {error}");
+        }
     }
 }
 
@@ -161,26 +188,19 @@ fn is_session_up(session: Option<&Session>) -> bool {
     session.is_some_and(|session| session.is_up)
 }
 
-/// Returns the forwarding mode to set for a tunnel, or `None` to leave it unchanged.
-///
-/// `session` is `None` until `ovs-vswitchd` has created the tunnel. `released_for` is the time
-/// since `flow-restore-wait` was cleared.
-fn plan_override(session: Option<&Session>, released_for: Option<Duration>) -> Option<Forwarding> {
-    let timed_out = released_for.is_some_and(|elapsed| elapsed >= SESSION_UP_TIMEOUT);
-    if timed_out || is_session_up(session) {
-        return Some(Forwarding::BySession);
-    }
-    match session {
-        Some(session) if !session.forwards => Some(Forwarding::Always),
-        _ => None,
-    }
+/// Whether a tunnel that forwarded before the restart is left to its session now. `released_for` is
+/// the time since `flow-restore-wait` was cleared.
+fn ends_override(session: Option<&Session>, released_for: Option<Duration>) -> bool {
+    is_session_up(session) || released_for.is_some_and(|elapsed| elapsed >= SESSION_UP_TIMEOUT)
 }
 
 /// The BFD forwarding overrides of one `ovs-vswitchd` process.
 #[derive(Debug)]
 pub(super) struct TunnelOverrides {
-    /// Tunnels that have not been returned to their BFD session yet.
-    tunnels: Vec<String>,
+    /// The tunnels that forwarded before the restart, and so need an override.
+    previous: BTreeSet<String>,
+    /// The tunnels that are forced to forward. `None` until the daemon has created them.
+    overridden: Option<Vec<String>>,
     started_at: Instant,
     /// When `flow-restore-wait` was cleared.
     released_at: Option<Instant>,
@@ -189,7 +209,7 @@ pub(super) struct TunnelOverrides {
 impl TunnelOverrides {
     /// Takes over the tunnels that the previous `ovs-vswitchd` was forwarding on.
     pub(super) fn load(node: &Node) -> Self {
-        let mut tunnels = node.take_forwarding_tunnels().unwrap_or_else(|error| {
+        let mut previous = node.await_forwarding_tunnels().unwrap_or_else(|error| {
             tracing::warn!(
                 "cannot read the saved tunnels; they may drop packets until BFD is up: {error}"
             );
@@ -197,11 +217,12 @@ impl TunnelOverrides {
         });
         // Any other parent could die and leave behind a daemon that treats every peer as alive.
         if std::process::id() != 1 {
-            tunnels.clear();
+            previous.clear();
         }
 
         Self {
-            tunnels,
+            previous: BTreeSet::from_iter(previous),
+            overridden: None,
             started_at: Instant::now(),
             released_at: None,
         }
@@ -209,7 +230,8 @@ impl TunnelOverrides {
 
     /// Updates the overrides. Returns the delay until the next call, or `None` if none is left.
     pub(super) async fn reconcile(&mut self, node: &Node) -> Option<Duration> {
-        if self.tunnels.is_empty() {
+        if self.previous.is_empty() {
+            node.finish_tunnel_restore();
             return None;
         }
 
@@ -221,12 +243,12 @@ impl TunnelOverrides {
         }
 
         // This fails while ovs-vswitchd is starting or exiting.
-        if let Ok(current) = node.fetch_bfd_sessions().await {
-            let released_for = self.released_at.map(|released_at| now - released_at);
-            self.apply(node, &current, released_for).await;
+        if let Err(error) = self.apply(node).await {
+            tracing::debug!("cannot update the BFD forwarding overrides: {error}");
         }
 
-        if self.tunnels.is_empty() {
+        if self.overridden.as_ref().is_some_and(Vec::is_empty) {
+            self.previous.clear();
             let seconds = self.started_at.elapsed().as_secs_f64();
             tracing::info!("removed all BFD forwarding overrides {seconds:.1} s after the start");
             return None;
@@ -235,41 +257,52 @@ impl TunnelOverrides {
         Some(POLL_INTERVAL.max(now.elapsed()))
     }
 
-    async fn apply(
-        &mut self,
-        node: &Node,
-        current: &BTreeMap<String, Session>,
-        released_for: Option<Duration>,
-    ) {
+    /// Overrides all tunnels once, and then removes the overrides that are not needed.
+    async fn apply(&mut self, node: &Node) -> Result<(), AppctlError> {
         let socket = Daemon::OvsVswitchd.control_socket(&node.dirs);
+        if self.overridden.is_none() {
+            if !has_created_bridges(&socket).await {
+                return Ok(());
+            }
+            override_all(&socket).await?;
+        }
+
+        let sessions = fetch_sessions(&socket).await?;
+        let overridden = self
+            .overridden
+            .get_or_insert_with(|| sessions.keys().cloned().collect());
+        let released_for = self.released_at.map(|released_at| released_at.elapsed());
         let deadline = Instant::now() + POLL_TIMEOUT;
 
-        for name in std::mem::take(&mut self.tunnels) {
-            let session = current.get(&name);
-            let forwarding = match plan_override(session, released_for) {
-                Some(forwarding) if Instant::now() < deadline => forwarding,
-                _ => {
-                    self.tunnels.push(name);
-                    continue;
-                }
-            };
+        for name in std::mem::take(overridden) {
+            let session = sessions.get(&name);
+            let has_forwarded = self.previous.contains(&name);
+            let is_due = !has_forwarded || ends_override(session, released_for);
+            if !is_due || Instant::now() >= deadline {
+                overridden.push(name);
+                continue;
+            }
 
-            let removes_override = forwarding == Forwarding::BySession;
-            if removes_override && !is_session_up(session) {
+            if has_forwarded && !is_session_up(session) {
                 tracing::warn!(
                     "tunnel {name}: BFD is still down after {} s; not forwarding until it is up",
                     SESSION_UP_TIMEOUT.as_secs()
                 );
             }
-            match set_forwarding(&socket, &name, forwarding).await {
-                Ok(()) if removes_override => continue,
-                Ok(()) => {}
-                // The interface was deleted, and its override with it.
-                Err(AppctlError::Rejected(_)) => continue,
-                Err(error) => tracing::warn!("tunnel {name}: {error}"),
+            match remove_override(&socket, &name).await {
+                // An interface that was deleted has lost its override too.
+                Ok(()) | Err(AppctlError::Rejected(_)) => {}
+                Err(error) => {
+                    tracing::warn!("tunnel {name}: {error}");
+                    overridden.push(name);
+                }
             }
-            self.tunnels.push(name);
         }
+
+        if overridden.iter().all(|name| self.previous.contains(name)) {
+            node.finish_tunnel_restore();
+        }
+        Ok(())
     }
 }
 
@@ -279,10 +312,6 @@ mod tests {
 
     use super::*;
 
-    const DOWN: Session = Session {
-        forwards: false,
-        is_up: false,
-    };
     const FORCED: Session = Session {
         forwards: true,
         is_up: false,
@@ -306,21 +335,19 @@ mod tests {
     }
 
     #[rstest]
-    #[case::not_created(None, None, None)]
-    #[case::down(Some(DOWN), None, Some(Forwarding::Always))]
-    #[case::forced(Some(FORCED), None, None)]
-    #[case::before_timeout(Some(FORCED), Some(9), None)]
-    #[case::up(Some(UP), Some(1), Some(Forwarding::BySession))]
-    #[case::timed_out(Some(FORCED), Some(10), Some(Forwarding::BySession))]
-    #[case::never_created(None, Some(10), Some(Forwarding::BySession))]
-    #[case::up_while_held(Some(UP), None, Some(Forwarding::BySession))]
+    #[case::forced(Some(FORCED), None, false)]
+    #[case::before_timeout(Some(FORCED), Some(9), false)]
+    #[case::up(Some(UP), Some(1), true)]
+    #[case::timed_out(Some(FORCED), Some(10), true)]
+    #[case::deleted(None, Some(10), true)]
+    #[case::up_while_held(Some(UP), None, true)]
     fn overrides_until_up_or_timeout(
         #[case] session: Option<Session>,
         #[case] released_secs: Option<u64>,
-        #[case] expected: Option<Forwarding>,
+        #[case] expected: bool,
     ) {
         let released_for = released_secs.map(Duration::from_secs);
-        assert_eq!(plan_override(session.as_ref(), released_for), expected);
+        assert_eq!(ends_override(session.as_ref(), released_for), expected);
     }
 
     #[test]

@@ -8,7 +8,7 @@
 //! | `DAEMON.stopping` | the pod whose preStop hook ran last | held while that hook runs |
 //! | `DAEMON.hand-over` | the phase of a warm restart | |
 //! | `warm-restart.lock` | | held for each step of a warm restart |
-//! | `tunnels` | tunnels that forwarded when `ovs-vswitchd` stopped | |
+//! | `tunnels` | tunnels that forwarded when `ovs-vswitchd` stopped, until they do again | |
 //! | `tunnels.awaited` | tunnels whose BFD sessions are pending | |
 //! | `openflow` | the rules of other bridges when `ovs-vswitchd` stopped | |
 //! | `openflow.pending` | the same rules, until they are restored | |

@@ -170,7 +170,17 @@ pub async fn remove_flow_restore_wait(dirs: &RunDirs, wait: bool) -> Result<(), 
     .await
 }
 
-/// Returns the age of the oldest flow in table 0 of the bridge, or `None` if the table is empty.
+async fn ofctl(dirs: &RunDirs, arguments: &[&str], timeout: Duration) -> Result<String, RunError> {
+    let mut command = Command::new("ovs-ofctl");
+    // ovs-ofctl defaults to the oldest OpenFlow version, but the bridge may allow only the one that
+    // ovn-controller uses.
+    command
+        .env("OVS_RUNDIR", &dirs.ovs)
+        .arg("--protocols=OpenFlow15");
+    run(command.args(arguments), timeout).await
+}
+
+/// Returns the age of OVN's oldest flow in table 0 of the bridge, or `None` if it has none.
 ///
 /// `ovn-controller` always has a few flows per port and tunnel there, and a new instance clears all
 /// tables at once. The age therefore shows which instance installed the flows, at a cost that does
@@ -179,18 +189,28 @@ pub async fn fetch_oldest_flow_age(
     dirs: &RunDirs,
     bridge: &str,
 ) -> Result<Option<Duration>, RunError> {
-    // ovs-ofctl defaults to the oldest OpenFlow version, but the bridge may allow only the one that
-    // ovn-controller uses.
-    let dump = ["--protocols=OpenFlow15", "dump-flows", bridge, "table=0"];
-    let mut command = Command::new("ovs-ofctl");
-    command.env("OVS_RUNDIR", &dirs.ovs).args(dump);
-
-    let output = run(&mut command, FLOW_DUMP_TIMEOUT).await?;
+    let output = ofctl(dirs, &["dump-flows", bridge, "table=0"], FLOW_DUMP_TIMEOUT).await?;
     Ok(parse_oldest_flow_age(&output))
 }
 
+/// Whether a flow of table 0 is OVN's, and not the switch's or another program's.
+///
+/// OVN sets the logical datapath there (ovn-architecture(7)), and since 22.12 drops or samples all
+/// other packets. Its later tables are no better sign, because their numbers change.
+fn is_ovn_flow(flow: &str) -> bool {
+    let signs = [
+        "->metadata",
+        "->OXM_OF_METADATA",
+        " priority=0 actions=drop",
+        " priority=0 actions=sample",
+    ];
+    signs.iter().any(|sign| flow.contains(sign))
+}
+
 pub(super) fn parse_oldest_flow_age(text: &str) -> Option<Duration> {
-    let ages = text.split("duration=").skip(1).filter_map(|rest| {
+    let flows = text.lines().filter(|flow| is_ovn_flow(flow));
+    let ages = flows.filter_map(|flow| {
+        let (_, rest) = flow.split_once("duration=")?;
         let (seconds, _) = rest.split_once('s')?;
         Duration::try_from_secs_f64(seconds.parse().ok()?).ok()
     });
@@ -201,11 +221,7 @@ pub(super) fn parse_oldest_flow_age(text: &str) -> Option<Duration> {
 ///
 /// `ovs-vswitchd` determines this once, when it starts. See `meter-features` in ovs-ofctl(8).
 pub async fn fetch_max_meters(dirs: &RunDirs, bridge: &str) -> Result<Option<u32>, RunError> {
-    let query = ["--protocols=OpenFlow15", "meter-features", bridge];
-    let mut command = Command::new("ovs-ofctl");
-    command.env("OVS_RUNDIR", &dirs.ovs).args(query);
-
-    let output = run(&mut command, QUERY_TIMEOUT).await?;
+    let output = ofctl(dirs, &["meter-features", bridge], QUERY_TIMEOUT).await?;
     let mut words = output.split_whitespace();
     Ok(words.find_map(|word| word.strip_prefix("max_meter:")?.parse().ok()))
 }
@@ -287,14 +303,32 @@ pub async fn is_nb_cfg_pending(database: &Client, timeout: Duration) -> Result<b
 
 #[cfg(test)]
 mod tests {
+    use rstest::rstest;
+
     use super::*;
+
+    #[rstest]
+    #[case("priority=0 actions=drop", true)]
+    #[case(
+        "priority=0 actions=sample(probability=65535,collector_set_id=1)",
+        true
+    )]
+    #[case("in_port=1 actions=set_field:0x1->metadata,resubmit(,8)", true)]
+    #[case("actions=move:NXM_NX_TUN_ID[0..23]->OXM_OF_METADATA[0..23]", true)]
+    #[case("priority=0 actions=NORMAL", false)]
+    #[case("priority=0,in_port=1 actions=drop", false)]
+    #[case("priority=10 actions=drop", false)]
+    fn recognizes_ovn_flows(#[case] flow: &str, #[case] expected: bool) {
+        let flow = format!(" cookie=0x0, duration=2.5s, table=0, n_packets=1, {flow}");
+        assert_eq!(is_ovn_flow(&flow), expected);
+    }
 
     #[test]
     fn finds_oldest_flow() {
         let dump = "NXST_FLOW reply (xid=0x4):\n \
-            cookie=0x1, duration=2.5s, table=0, n_packets=1 actions=drop\n \
+            cookie=0x1, duration=2.5s, table=0, n_packets=1, priority=0 actions=drop\n \
             cookie=0x2, duration=1234.007s, table=0, n_packets=0, priority=5 \
-            actions=resubmit(,9)\n";
+            actions=set_field:0x1->metadata,resubmit(,8)\n";
         assert_eq!(
             parse_oldest_flow_age(dump),
             Some(Duration::from_millis(1_234_007))

@@ -36,6 +36,12 @@ pub async fn prepare_database(path: &Path, schema: Option<&Path>) -> anyhow::Res
         return Ok(());
     }
 
+    // New connections wait during a handover, so the usual case takes a single process.
+    let schema_change = find_schema_change(path, schema).await;
+    if matches!(schema_change, Ok(None)) {
+        return check_readable(path);
+    }
+
     if let Some(corruption) = detect_corruption(path).await? {
         let aside = move_aside(path)?;
         create(path, schema).await?;
@@ -46,8 +52,7 @@ pub async fn prepare_database(path: &Path, schema: Option<&Path>) -> anyhow::Res
         return Ok(());
     }
 
-    let Some(SchemaChange { from, to }) = find_schema_change(path, schema)
-        .await
+    let Some(SchemaChange { from, to }) = schema_change
         .with_context(|| format!("cannot compare the image's schema with the database {file}"))?
     else {
         return Ok(());
@@ -192,14 +197,18 @@ async fn create(path: &Path, schema: Option<&Path>) -> anyhow::Result<()> {
     replace(&temporary, path)
 }
 
+/// `ovsdb-server` would serve the records before an I/O error, and discard the rest.
+fn check_readable(path: &Path) -> anyhow::Result<()> {
+    let read = File::open(path).and_then(|mut file| io::copy(&mut file, &mut io::sink()));
+    read.map(drop).with_context(cannot("read", path))
+}
+
 /// Describes why the file is not a valid `Open_vSwitch` database, or returns `None` if it is.
 ///
 /// A truncated file is valid: `ovsdb-server` uses its complete records. An I/O error is returned as
 /// an error, so that the caller does not replace the file.
 async fn detect_corruption(path: &Path) -> anyhow::Result<Option<String>> {
-    let read = File::open(path).and_then(|mut file| io::copy(&mut file, &mut io::sink()));
-    read.with_context(cannot("read", path))?;
-
+    check_readable(path)?;
     match ovsdb_tool("db-name", [path]).await {
         Ok(name) if name == DATABASE => Ok(None),
         Ok(name) => Ok(Some(format!("it holds the database {name}"))),

@@ -24,15 +24,6 @@ pub struct Session {
     pub is_up: bool,
 }
 
-/// The forwarding override of a tunnel.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Forwarding {
-    /// Forward regardless of the session state.
-    Always,
-    /// Follow the session state.
-    BySession,
-}
-
 /// Fetches all sessions from the `ovs-vswitchd` at `socket`, by interface name.
 pub async fn fetch_sessions(socket: &Path) -> Result<BTreeMap<String, Session>, AppctlError> {
     Ok(parse_sessions(
@@ -40,19 +31,24 @@ pub async fn fetch_sessions(socket: &Path) -> Result<BTreeMap<String, Session>, 
     ))
 }
 
-/// Sets the forwarding override of an interface. Fails if the interface has no session.
-pub async fn set_forwarding(
-    socket: &Path,
-    name: &str,
-    forwarding: Forwarding,
-) -> Result<(), AppctlError> {
-    let value = match forwarding {
-        Forwarding::Always => "true",
-        Forwarding::BySession => "normal",
-    };
-    send_command(socket, "bfd/set-forwarding", &[name, value], QUERY_TIMEOUT)
+/// Makes all interfaces forward regardless of their sessions. One request for each would cost a
+/// revalidation each.
+pub async fn override_all(socket: &Path) -> Result<(), AppctlError> {
+    send_command(socket, "bfd/set-forwarding", &["true"], QUERY_TIMEOUT)
         .await
-        .map(|_| ())
+        .map(drop)
+}
+
+/// Makes an interface follow its session again. Fails if it has none.
+pub async fn remove_override(socket: &Path, name: &str) -> Result<(), AppctlError> {
+    send_command(
+        socket,
+        "bfd/set-forwarding",
+        &[name, "normal"],
+        QUERY_TIMEOUT,
+    )
+    .await
+    .map(drop)
 }
 
 /// Sets `bfd_status:state=up` on the named interfaces, unless `ovs-vswitchd` has already written a

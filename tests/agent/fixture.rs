@@ -1,19 +1,24 @@
 //! A fixture with one node, its agent, and the objects that the controller would create for it.
 
+use std::process::Command;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use test_support::central::Topology;
-use test_support::daemon::{Daemon, DaemonCommand};
+use test_support::daemon::{CommandError, Daemon, DaemonCommand, run};
 use test_support::kube_api::{self, OVN_CHASSIS_NODE, ROLE_BINDING, resource_version};
 use test_support::logs::{wait_for_count, wait_for_next_run};
-use test_support::poll_until;
 use test_support::timers::{self, Timer};
 use test_support::world::{DEFAULT_TIMEOUT, LOG_FILTER, World};
+use test_support::{binaries, poll_steadily_until, poll_until};
 
 pub const NODE: &str = "node-a";
+
+const WORKLOAD_PORTS: usize = 20;
+/// Each ACL has two flows for each address.
+const ADDRESSES_PER_ACL: usize = 50;
 
 pub struct Fixture {
     pub world: World,
@@ -201,7 +206,8 @@ impl Fixture {
     pub fn hook(&self, wrapper: DaemonCommand, uid: &str, args: &[&str]) -> DaemonCommand {
         let node = self.world.node(NODE);
         wrapper
-            .args([env!("CARGO_BIN_EXE_ovn-chassis"), "hook"])
+            .arg(binaries::ovn_chassis().display().to_string())
+            .arg("hook")
             .args(args.iter().copied())
             .env("POD_UID", uid)
             .env("RUST_LOG", LOG_FILTER)
@@ -209,6 +215,65 @@ impl Fixture {
             .env("OVN_RUNDIR", node.ovn_rundir.display().to_string())
             .env("OVS_DBDIR", node.dir.display().to_string())
             .env("OVN_CHASSIS_RUN_DIR", node.run_dir.display().to_string())
+    }
+
+    /// Starts a hook command for the pod `uid`.
+    pub fn start_hook(&self, uid: &str, args: &[&str]) -> Daemon {
+        let wrapper = DaemonCommand::new(&args.join("-"), "env", &self.world.node(NODE).dir);
+        self.hook(wrapper, uid, args).start()
+    }
+
+    /// Runs `ovs-ofctl`.
+    pub fn ofctl(&self, args: &[&str]) -> Result<String, CommandError> {
+        let mut command = Command::new("ovs-ofctl");
+        command.env("OVS_RUNDIR", &self.world.node(NODE).ovs_rundir);
+        run(command.args(args), DEFAULT_TIMEOUT)
+    }
+
+    /// Creates local ports with a security group that needs about `flows` flows.
+    pub fn create_workloads(&self, flows: usize) {
+        let mut commands = vec!["ls-add tenant".to_owned(), "pg-add secured".to_owned()];
+        let mut ports = String::new();
+        for n in 1..=WORKLOAD_PORTS {
+            self.vsctl(&format!(
+                "add-port br-int vm{n} -- set interface vm{n} external_ids:iface-id=vm{n}"
+            ));
+            commands.push(format!("lsp-add tenant vm{n}"));
+            commands.push(format!("lsp-set-addresses vm{n} dynamic"));
+            ports += &format!(" vm{n}");
+        }
+        commands.push("set Logical_Switch tenant other_config:subnet=192.168.0.0/24".to_owned());
+        commands.push(format!("pg-set-ports secured{ports}"));
+
+        for acl in 0..flows / ADDRESSES_PER_ACL / 2 {
+            let [high, low] = u16::try_from(acl).unwrap().to_be_bytes();
+            let addresses = (1..=ADDRESSES_PER_ACL).map(|n| format!("10.{high}.{low}.{n}"));
+            let addresses = Vec::from_iter(addresses).join(",");
+            commands.push(format!(
+                "acl-add secured to-lport 1002 ip4.src=={{{addresses}}}&&tcp.dst==22 allow-related"
+            ));
+        }
+
+        let command_line = format!("--wait=hv {}", commands.join(" -- "));
+        let arguments = Vec::from_iter(command_line.split_whitespace());
+        self.world.central.nbctl(&arguments);
+        self.world.central.nbctl(&["--wait=hv", "sync"]);
+    }
+
+    /// Returns the number of flows in `br-int`.
+    pub fn count_flows(&self) -> Result<usize, String> {
+        let reply = self.ofctl(&["dump-aggregate", "br-int"]);
+        let reply = reply.map_err(|error| error.to_string())?;
+        let (_, count) = reply.split_once("flow_count=").unwrap();
+        Ok(count.trim().parse().unwrap())
+    }
+
+    /// Waits until `br-int` has flows, and returns how many.
+    pub fn wait_for_first_flows(&self) -> usize {
+        poll_steadily_until("the flows", DEFAULT_TIMEOUT, || match self.count_flows() {
+            Ok(0) => Err("the bridge is empty".to_owned()),
+            result => result,
+        })
     }
 
     /// The UID of the pod that holds the claim.
@@ -237,9 +302,7 @@ impl Fixture {
 
     /// Stops the container as the kubelet does: preStop hook, then SIGTERM.
     pub fn stop_vswitchd(&self, uid: &str, mut container: Daemon) {
-        let pre_stop = DaemonCommand::new("pre-stop", "env", &self.world.node(NODE).dir);
-        self.hook(pre_stop, uid, &["pre-stop", "ovs-vswitchd"])
-            .start()
+        self.start_hook(uid, &["pre-stop", "ovs-vswitchd"])
             .wait(DEFAULT_TIMEOUT);
         container.terminate(Duration::from_secs(15));
     }

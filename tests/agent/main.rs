@@ -12,6 +12,7 @@ mod checks;
 mod failures;
 mod fixture;
 mod gateway_probe;
+mod handover_time;
 mod health;
 mod metrics;
 mod packets;

@@ -2,10 +2,8 @@
 
 use std::fmt::Write;
 use std::fs::File;
-use std::process::Command;
 
 use crate::fixture::{Fixture, NODE};
-use test_support::daemon::run;
 use test_support::poll_until;
 use test_support::timers::Timer;
 use test_support::world::DEFAULT_TIMEOUT;
@@ -31,14 +29,7 @@ fn wait_for_log_after(fixture: &Fixture, message: &str, offset: usize) {
 }
 
 fn ofctl(fixture: &Fixture, args: &[&str]) -> String {
-    let mut command = Command::new("ovs-ofctl");
-    run(
-        command
-            .env("OVS_RUNDIR", &fixture.world.node(NODE).ovs_rundir)
-            .args(args),
-        DEFAULT_TIMEOUT,
-    )
-    .unwrap()
+    fixture.ofctl(args).unwrap()
 }
 
 #[test]
@@ -95,7 +86,7 @@ fn handles_100k_flows() {
     // The test takes the role of ovn-controller.
     let lock = File::create(node.run_dir.join("ovn-controller.lock")).unwrap();
     lock.lock().unwrap();
-    let mut flows = String::from("table=0,priority=0,actions=resubmit(,8)\n");
+    let mut flows = String::from("table=0,priority=0,actions=drop\n");
     for number in 0..100_000_u32 {
         let address = std::net::Ipv4Addr::from(0x0a00_0000 + number);
         let table = 8 + number % 50;
@@ -125,6 +116,50 @@ fn handles_100k_flows() {
     wait_for_log(&fixture, "flow-restore-wait completed (FlowsInstalled)");
     let count = ofctl(&fixture, &["dump-aggregate", "br-int"]);
     assert!(count.contains("flow_count=100001"), "{count}");
+}
+
+/// The first flow of a running `ovn-controller` ends the wait, so it must come with all others.
+#[test]
+fn running_controller_refills_all_at_once() {
+    let fixture = Fixture::applied_with_northd("agent-refill");
+    let pod = fixture.pod_uid();
+    let vswitchd = fixture.start_vswitchd_as_pid_1(&pod);
+    let _controller = fixture.start_ovn_controller();
+    wait_for_log(
+        &fixture,
+        "ovn-controller startup completed (FlowsInstalled)",
+    );
+    fixture.create_workloads(5000);
+    let flows = fixture.count_flows().unwrap();
+    assert!(flows > 5000, "{flows}");
+
+    let offset = fixture.agent_log().len();
+    fixture.stop_vswitchd(&pod, vswitchd);
+    let _vswitchd = fixture.start_vswitchd_as_pid_1(&pod);
+    assert_eq!(fixture.wait_for_first_flows(), flows);
+    wait_for_log_after(
+        &fixture,
+        "flow-restore-wait completed (FlowsInstalled)",
+        offset,
+    );
+}
+
+#[test]
+fn foreign_flows_do_not_end_the_wait() {
+    let fixture = Fixture::applied("agent-foreign-flow");
+    let node = fixture.world.node(NODE);
+    // An ovn-controller that runs, but installs nothing.
+    let lock = File::create(node.run_dir.join("ovn-controller.lock")).unwrap();
+    lock.lock().unwrap();
+
+    // Without `fail-mode=secure`, the switch adds a flow itself.
+    fixture.vsctl("add-br br-int");
+    let _vswitchd = fixture
+        .start_vswitchd_with_timers(&fixture.pod_uid(), &[Timer::new("WATCHDOG_TIMEOUT", 3000)]);
+    fixture.wait_for_first_flows();
+    ofctl(&fixture, &["add-flow", "br-int", "priority=9,actions=drop"]);
+
+    fixture.wait_condition("OVSReady", "False/FlowRestoreOverdue");
 }
 
 #[test]

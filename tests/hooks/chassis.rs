@@ -4,8 +4,9 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
 use test_support::binaries;
+use test_support::timers::Timer;
 
-use super::node::{CONTROLLER, Node, OVSDB, VSWITCHD, kill_process, run, wait_until};
+use super::node::{CONTROLLER, Container, Node, OVSDB, VSWITCHD, kill_process, run, wait_until};
 
 struct Southbound {
     server: Child,
@@ -112,6 +113,75 @@ fn sigterm_keeps_the_chassis_row() {
     assert_eq!(node.pid(CONTROLLER), None);
     assert_eq!(southbound.chassis(), row);
     assert_eq!(node.holder("ovn-controller"), "");
+}
+
+fn is_suspended(node: &Node) -> bool {
+    let pid = node.pid(CONTROLLER).unwrap();
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
+    stat.contains(") T ")
+}
+
+/// Starts all daemons, stops those of Open vSwitch, and returns the container of `ovn-controller`.
+fn lose_open_vswitch(node: &Node, southbound: &Southbound, suspension_ms: u64) -> Container {
+    let pod = node.pod("pod-a");
+    let _ovs = [pod.start(OVSDB), pod.start(VSWITCHD)];
+    let timer = Timer::new("SUSPENSION_TIMEOUT", suspension_ms);
+    let controller = pod.start_with_timers(CONTROLLER, &[timer]);
+    node.configure(&format!("unix:{}", southbound.socket.display()));
+    controller.wait_for_log("br-int.mgmt: connected");
+    wait_until("the node registers", || !southbound.chassis().is_empty());
+
+    // No agent runs, so the test reports that ovn-controller has started.
+    std::fs::write(node.path("run/ovn-controller.hand-over"), "").unwrap();
+    for daemon in [VSWITCHD, OVSDB] {
+        assert_eq!(pod.pre_stop(daemon).code, 0);
+    }
+    controller.wait_for_log("suspended until");
+
+    let log = controller.log();
+    let (before, _) = log.split_once("suspended until").unwrap();
+    assert!(
+        before.contains("db.sock: connection "),
+        "it must lose the database first:\n{log}"
+    );
+    controller
+}
+
+#[test]
+fn controller_is_suspended_until_the_bridges_are_back() {
+    let node = Node::new();
+    let southbound = Southbound::start(&node);
+    let controller = lose_open_vswitch(&node, &southbound, 600_000);
+    wait_until("it has stopped", || is_suspended(&node));
+    let before = controller.log().len();
+
+    let new = node.pod("pod-b");
+    let _ovs = [new.start(OVSDB), new.start(VSWITCHD)];
+    wait_until("it reconnects", || {
+        controller.log()[before..].contains("br-int.mgmt: connected")
+    });
+    let log = controller.log();
+    assert!(!log[before..].contains("connection failed"), "{log}");
+}
+
+#[test]
+fn controller_continues_without_a_successor() {
+    let node = Node::new();
+    let southbound = Southbound::start(&node);
+    let controller = lose_open_vswitch(&node, &southbound, 200);
+
+    controller.wait_for_log("continuing without bridges");
+    wait_until("it answers", || is_connected(&node));
+}
+
+#[test]
+fn suspended_controller_stops_gracefully() {
+    let node = Node::new();
+    let southbound = Southbound::start(&node);
+    let mut controller = lose_open_vswitch(&node, &southbound, 600_000);
+
+    assert_eq!(controller.terminate(), 0);
+    controller.assert_logged("exited (exit status: 0)");
 }
 
 #[test]

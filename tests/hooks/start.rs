@@ -110,7 +110,7 @@ fn killed_tool_keeps_the_database() {
     std::fs::create_dir(&bin_dir).unwrap();
     let tool = bin_dir.join("ovsdb-tool");
     let script =
-        "#!/bin/sh\n[ \"$1\" != db-name ] || kill -9 $$\nexec /usr/bin/ovsdb-tool \"$@\"\n";
+        "#!/bin/sh\n[ \"$1\" = --version ] || kill -9 $$\nexec /usr/bin/ovsdb-tool \"$@\"\n";
     std::fs::write(&tool, script).unwrap();
     std::fs::set_permissions(&tool, std::fs::Permissions::from_mode(0o755)).unwrap();
     node.bin_dir = Some(bin_dir);

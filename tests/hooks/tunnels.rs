@@ -1,5 +1,6 @@
 //! Tunnels keep forwarding across a restart, before their BFD sessions are up again.
 
+use ovn_chassis::host::warm_restart::uptime;
 use test_support::daemon::CommandError;
 use test_support::timers::Timer;
 
@@ -73,12 +74,13 @@ fn forwards_until_bfd_times_out() {
     let new = node.pod("pod-b");
     let mut containers = start_ovs(&new);
     new.wait_until_ready(VSWITCHD);
-    wait_until("the tunnel forwards without a session", || {
-        forwards(&node, "alive") == Some(true)
+    // The agent may clear flow-restore-wait once the list holds only its timestamp.
+    wait_until("the list is used up", || {
+        let list = std::fs::read_to_string(node.path("run/tunnels")).unwrap();
+        list.lines().count() == 1
     });
 
     // The other tunnel was not forwarding before, so its peer may be dead.
-    containers[1].wait_for_next_run("checked the warm restart");
     assert_eq!(forwards(&node, "alive"), Some(true));
     assert_eq!(forwards(&node, "dead"), Some(false));
     wait_until("the override is removed", || {
@@ -102,6 +104,29 @@ fn forwards_until_bfd_times_out() {
     assert_eq!(forwards(&node, "alive"), Some(false));
     let log = again.log();
     assert!(!log.contains("forwarding overrides"), "{log}");
+}
+
+#[test]
+fn stop_before_the_overrides_keeps_the_tunnels() {
+    let node = Node::new();
+    let old = node.pod("pod-a");
+    let containers = start_ovs(&old);
+    node.configure("unix:/nonexistent");
+    old.wait_until_ready(VSWITCHD);
+    add_tunnels(&node);
+    containers[1].wait_for_end_of_restart();
+
+    // A list that this daemon has not got yet.
+    let list = format!("{}\nalive\n", uptime().as_millis());
+    std::fs::write(node.path("run/tunnels"), list).unwrap();
+    for daemon in [VSWITCHD, OVSDB] {
+        assert_eq!(old.pre_stop(daemon).code, 0);
+    }
+
+    let new = node.pod("pod-b");
+    let _containers = start_ovs(&new);
+    new.wait_until_ready(VSWITCHD);
+    wait_until("it forwards", || forwards(&node, "alive") == Some(true));
 }
 
 #[test]

@@ -59,7 +59,7 @@ fn fill_bridge(node: &Node) {
     node.wait_for_bridges();
     let added = Command::new("ovs-ofctl")
         .env("OVS_RUNDIR", node.path("ovs"))
-        .args(["add-flow", "br-int", "priority=1,actions=drop"])
+        .args(["add-flow", "br-int", "priority=0,actions=drop"])
         .stdin(Stdio::null())
         .status()
         .unwrap();

@@ -22,6 +22,8 @@ use crate::ovs::{appctl, datapath};
 
 /// Poll interval during a restart.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Poll interval while a running `ovn-controller` refills the bridge. That takes one cheap request.
+const REFILL_POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// Poll interval after a flow dump. Each dump starts a process.
 const FLOW_DUMP_INTERVAL: Duration = Duration::from_millis(600);
 /// Poll interval while only the status waits for the flows. That may last as long as a Southbound
@@ -102,12 +104,18 @@ async fn poll(
     let snapshot = view
         .current()
         .and_then(|replica| LocalDatabase::parse(&replica).ok());
+    let holds_lock = node
+        .state_dir
+        .is_running(Daemon::OvnController)
+        .unwrap_or(false);
     let mut observed = RestartState {
         now: uptime(),
         flow_restore_wait: snapshot.as_ref().map(|snapshot| snapshot.flow_restore_wait),
         vswitchd: restarts.vswitchd.filter(has_started),
         controller: restarts.controller.filter(has_started),
-        openflow_restore_pending: node.is_openflow_restore_pending(),
+        controller_running: holds_lock,
+        controller_is_tracked: holds_lock && restarts.controller.as_ref().is_none_or(has_started),
+        restore_pending: node.is_openflow_restore_pending() || node.is_tunnel_restore_pending(),
         ..RestartState::default()
     };
     if !observed.needs_polling() || !claim.is_held().unwrap_or(false) {
@@ -119,16 +127,18 @@ async fn poll(
     history.record(&observed);
 
     let dump_flows = observed.should_dump_flows(history);
-    if dump_flows {
-        let bridge = match &snapshot {
-            Some(snapshot) => snapshot.integration_bridge.as_str(),
-            None => datapath::INTEGRATION_BRIDGE,
-        };
-        // A failed dump is retried by the next poll.
-        observed.oldest_flow = datapath::fetch_oldest_flow_age(&node.dirs, bridge)
-            .await
-            .ok()
-            .flatten();
+    if dump_flows && let Some(snapshot) = &snapshot {
+        let bridge = &snapshot.integration_bridge;
+        match datapath::fetch_oldest_flow_age(&node.dirs, bridge).await {
+            Ok(Some(age)) => observed.oldest_flow = Some(age),
+            Ok(None) => history.record_empty_dump(&observed),
+            // The next poll tries again.
+            Err(_) => {}
+        }
+        // The flows may come from an `ovn-controller` that has started during this poll.
+        if Restarts::read(node) != restarts {
+            return Some(Duration::ZERO);
+        }
         // Flow ages refer to the time of the dump. On a busy machine that is well after the start
         // of this poll.
         observed.now = uptime();
@@ -149,6 +159,8 @@ async fn poll(
 
     if observed.is_all_overdue() {
         Some(OVERDUE_POLL_INTERVAL)
+    } else if observed.is_refill() && observed.vswitchd.is_some() {
+        Some(REFILL_POLL_INTERVAL)
     } else if dump_flows {
         Some(FLOW_DUMP_INTERVAL)
     } else {
@@ -162,22 +174,26 @@ fn has_started(restart: &Handover) -> bool {
 }
 
 async fn query_daemons(node: &Node, database: &Client, observed: &mut RestartState) {
-    let holds_lock = node
-        .state_dir
-        .is_running(Daemon::OvnController)
-        .unwrap_or(false);
     let vswitchd = Daemon::OvsVswitchd.control_socket(&node.dirs);
-    let (status, counts, nb_cfg_pending) = tokio::join!(
+    let counts = appctl::fetch_openflow_counts(&vswitchd, QUERY_TIMEOUT);
+    let (counts, ()) = tokio::join!(counts, query_controller(node, database, observed));
+    observed.rules = counts.ok().and_then(|counts| counts.rules);
+}
+
+async fn query_controller(node: &Node, database: &Client, observed: &mut RestartState) {
+    // It does not answer while it computes the flows.
+    if observed.is_refill() {
+        return;
+    }
+
+    let (status, nb_cfg_pending) = tokio::join!(
         Daemon::OvnController.call_any_instance(&node.dirs, "connection-status", QUERY_TIMEOUT),
-        appctl::fetch_openflow_counts(&vswitchd, QUERY_TIMEOUT),
         datapath::is_nb_cfg_pending(database, QUERY_TIMEOUT)
     );
-
     // During a migration the flows come from the previous installation's ovn-controller.
-    observed.controller_running = holds_lock || status.is_ok();
+    observed.controller_running |= status.is_ok();
     observed.connected = status.is_ok_and(|status| status == "connected");
     observed.nb_cfg_pending = nb_cfg_pending.unwrap_or(false);
-    observed.rules = counts.ok().and_then(|counts| counts.rules);
 }
 
 fn log_completion(
@@ -196,9 +212,7 @@ fn log_completion(
                 "{step} is overdue: flows are incomplete; ovs-vswitchd has {rules} rules"
             );
         }
-        Ok(()) => {
-            tracing::info!("{step} completed ({completion:?}); ovs-vswitchd has {rules} rules");
-        }
+        Ok(()) => tracing::info!("{step} completed ({completion:?})"),
         Err(error) => tracing::error!("cannot complete {step}: {error}"),
     }
 }

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use crate::host::warm_restart::{FLOW_INSTALL_TIMEOUT, FLOW_RESTORE_WAIT_TIMEOUT, Handover, Phase};
 
-/// The flow tables are stable once this many consecutive samples have the same rule count.
+/// The flows of a new `ovn-controller` are stable once this many samples in a row have the same rule
+/// count.
 const MIN_STABLE_SAMPLES: u32 = 4;
 /// The minimum time that those samples must span. A new `ovn-controller` fetches the Southbound
 /// database in several rounds.
@@ -32,16 +33,19 @@ pub struct RestartState {
     /// The restart of `ovn-controller`, until its flows are known to be installed.
     pub controller: Option<Handover>,
     pub controller_running: bool,
+    /// Our entrypoint runs it and it is not being stopped, so [`Self::controller`] tells whether it
+    /// is new.
+    pub controller_is_tracked: bool,
     /// `ovn-controller` is connected to the Southbound database.
     pub connected: bool,
     /// `ovn-controller` has not reported `nb_cfg` since it started.
     pub nb_cfg_pending: bool,
     /// The number of rules in all bridges, or `None` if `ovs-vswitchd` does not respond.
     pub rules: Option<u64>,
-    /// The age of the integration bridge's oldest flow. See [`Self::should_dump_flows`].
+    /// The age of OVN's oldest flow in the integration bridge. See [`Self::should_dump_flows`].
     pub oldest_flow: Option<Duration>,
-    /// The entrypoint is still restoring the rules of the other bridges.
-    pub openflow_restore_pending: bool,
+    /// The entrypoint is still restoring the rules of the other bridges, or the tunnels.
+    pub restore_pending: bool,
 }
 
 impl RestartState {
@@ -58,8 +62,20 @@ impl RestartState {
                 .all(|restart| restart.phase == Phase::Overdue)
     }
 
+    /// Whether the flows come from an `ovn-controller` that had computed them all before. It installs
+    /// them in one atomic bundle (`ofctrl_put` in its source), so one shows that all are there.
+    /// It does not repeat a bundle that the switch has rejected, so waiting would not help with that.
+    pub fn is_refill(&self) -> bool {
+        self.controller_is_tracked && self.controller.is_none()
+    }
+
     /// Whether a flow dump could complete a restart now.
     pub fn should_dump_flows(&self, history: &History) -> bool {
+        let is_still_empty = self.rules.is_some() && self.rules == history.rules_while_empty;
+        if self.is_refill() && (self.restore_pending || is_still_empty) {
+            return false;
+        }
+
         // An overdue restart needs no rule count: on an overloaded node, that query may always time
         // out.
         self.controller_running
@@ -74,7 +90,9 @@ impl RestartState {
     }
 
     fn stable_period(&self) -> Duration {
-        if self.controller.is_some() && self.nb_cfg_pending {
+        if self.is_refill() {
+            Duration::ZERO
+        } else if self.controller.is_some() && self.nb_cfg_pending {
             NB_CFG_PENDING_STABLE_PERIOD
         } else if self.connected {
             STABLE_PERIOD
@@ -110,6 +128,8 @@ pub struct History {
     rules: u64,
     samples: u32,
     rules_since: Duration,
+    /// The rule count before the latest dump that found no flow.
+    rules_while_empty: Option<u64>,
     /// When `flow-restore-wait` was first seen set.
     flag_since: Option<Duration>,
 }
@@ -133,11 +153,17 @@ impl History {
             }
             rules => {
                 self.restarted_at = restarted_at;
+                self.rules_while_empty = None;
                 self.rules_since = observed.now;
                 self.rules = rules.unwrap_or_default();
                 self.samples = u32::from(rules.is_some());
             }
         }
+    }
+
+    /// Records that a dump after this observation has found no flow.
+    pub fn record_empty_dump(&mut self, observed: &RestartState) {
+        self.rules_while_empty = observed.rules;
     }
 
     fn is_within_tolerance(&self, rules: u64) -> bool {
@@ -173,7 +199,7 @@ pub fn check_flow_restore_wait(observed: &RestartState, history: &History) -> Op
     // A new ovs-vswitchd starts with empty tables, so all of its flows are new.
     if let Some(restart) = observed.vswitchd
         && (held.is_some() || is_cleared)
-        && !observed.openflow_restore_pending
+        && !observed.restore_pending
         && observed.are_flows_installed(history, restart)
     {
         return Some(Completion::FlowsInstalled);
@@ -210,6 +236,8 @@ pub fn check_controller(observed: &RestartState, history: &History) -> Option<Co
 
 #[cfg(test)]
 mod tests {
+    use rstest::rstest;
+
     use super::*;
     use Completion::{ClearedExternally, FlowsInstalled, Overdue};
 
@@ -235,11 +263,12 @@ mod tests {
             vswitchd: None,
             controller: None,
             controller_running: true,
+            controller_is_tracked: true,
             connected: true,
             nb_cfg_pending: false,
             rules: Some(3),
             oldest_flow: None,
-            openflow_restore_pending: false,
+            restore_pending: false,
         };
         assert!(!idle.needs_polling());
     }
@@ -252,7 +281,8 @@ mod tests {
     }
 
     /// Polls every 400 ms, starting one second into the restart, until a wait completes. Unless
-    /// `change` overrides it, the node is healthy and its flows were installed after 500 ms.
+    /// `change` overrides it, the node is healthy and its flows were installed after 500 ms, by an
+    /// `ovn-controller` of unknown age.
     fn simulate(change: impl Fn(&mut RestartState, Duration)) -> Option<Outcome> {
         let mut history = History::default();
         (1000..110_000).step_by(400).find_map(|after| {
@@ -262,11 +292,12 @@ mod tests {
                 vswitchd: restart(Phase::Held),
                 controller: None,
                 controller_running: true,
+                controller_is_tracked: false,
                 connected: true,
                 nb_cfg_pending: false,
                 rules: Some(3),
                 oldest_flow: Some(ms(after - 500)),
-                openflow_restore_pending: false,
+                restore_pending: false,
             };
             change(&mut observed, ms(after));
             if !observed.needs_polling() {
@@ -275,6 +306,8 @@ mod tests {
             history.record(&observed);
             if !observed.should_dump_flows(&history) {
                 observed.oldest_flow = None;
+            } else if observed.oldest_flow.is_none() {
+                history.record_empty_dump(&observed);
             }
 
             let vswitchd = check_flow_restore_wait(&observed, &history);
@@ -287,13 +320,43 @@ mod tests {
         })
     }
 
+    /// Our `ovn-controller` installs its flows after three seconds.
+    fn refill(observed: &mut RestartState, after: Duration) {
+        observed.controller_is_tracked = true;
+        observed.oldest_flow = after.checked_sub(ms(3000));
+        observed.rules = Some(if after < ms(3000) { 5000 } else { 5001 });
+    }
+
+    #[rstest]
+    #[case::at_once(|_: &mut _| {}, 3000, FlowsInstalled)]
+    #[case::no_southbound(|o: &mut RestartState| o.connected = false, 3000, FlowsInstalled)]
+    #[case::new_controller(|o: &mut RestartState| o.controller = restart(Phase::Held), 4200, FlowsInstalled)]
+    #[case::overdue_controller(|o: &mut RestartState| o.controller = restart(Phase::Overdue), 4200, FlowsInstalled)]
+    #[case::no_flows(|o: &mut RestartState| o.oldest_flow = None, 60_200, Overdue)]
+    #[case::restore_hangs(|o: &mut RestartState| o.restore_pending = true, 60_200, Overdue)]
+    fn only_a_refill_needs_no_stable_period(
+        #[case] change: fn(&mut RestartState),
+        #[case] after_ms: u64,
+        #[case] expected: Completion,
+    ) {
+        let outcome = simulate(|observed, after| {
+            refill(observed, after);
+            change(observed);
+        });
+        let outcome = outcome.unwrap();
+        assert_eq!(
+            (outcome.after_ms, outcome.vswitchd),
+            (after_ms, Some(expected))
+        );
+    }
+
     #[test]
     fn waits_for_rules_of_other_bridges() {
-        let slow = simulate(|observed, after| observed.openflow_restore_pending = after < ms(9000));
+        let slow = simulate(|observed, after| observed.restore_pending = after < ms(9000));
         let slow = slow.unwrap();
         assert_eq!((slow.after_ms, slow.vswitchd), (9000, Some(FlowsInstalled)));
 
-        let stuck = simulate(|observed, _| observed.openflow_restore_pending = true);
+        let stuck = simulate(|observed, _| observed.restore_pending = true);
         assert_eq!(stuck.unwrap().vswitchd, Some(Overdue));
     }
 
