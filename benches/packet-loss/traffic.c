@@ -6,7 +6,7 @@
  *   traffic download ADDRESS PORT      receives on one TCP connection, and sends no data itself
  *   traffic source PORT                sends 10 bytes/s to each client of `download`
  *   traffic serve PORT                 runs a TCP echo server
- *   traffic arp ADDRESS COUNT          sends COUNT ARP requests on eth0 and counts the replies
+ *   traffic arp ADDRESS COUNT          sends 5 ARP requests/s on eth0, until COUNT or SIGTERM
  *
  * All modes except `source` and `serve` print one line of JSON on exit.
  *
@@ -15,7 +15,9 @@
  * requests that it missed as "skipped".
  *
  * A connection is timed from its first SYN to the reply. The kernel retransmits a SYN after one
- * second, which is too coarse, so `connect` retries sooner with a new socket.
+ * second, which is too coarse, so `connect` retries sooner with a new socket. Each connection has
+ * its own TTL. Where OpenFlow rules look at that, the datapath has no flow for it, as for the first
+ * connection to a peer.
  */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
@@ -65,6 +67,9 @@
 #define SHUTDOWN_POLL_INTERVAL_S 0.05
 /* More connections than are opened within CONNECT_TIMEOUT_S. */
 #define MAX_PENDING 512
+/* A TTL is used again only after its datapath flows have expired. */
+#define MIN_TTL 100
+#define TTL_COUNT 150
 
 #define ARP_INTERVAL_S 0.2
 #define ARP_REPLY_TIMEOUT_S 2
@@ -373,6 +378,7 @@ struct connection {
   double started_at;
   double retry_at;
   int attempts;
+  int ttl;
   bool request_sent;
 };
 
@@ -402,6 +408,7 @@ static void start_attempt(struct connection *connection, struct pollfd *poll_fd,
   close_socket(poll_fd);
   poll_fd->fd = open_socket(AF_INET, SOCK_STREAM | SOCK_NONBLOCK, 0);
   poll_fd->events = POLLOUT;
+  set_option(poll_fd->fd, IPPROTO_IP, IP_TTL, connection->ttl);
   /* send_request checks the result. */
   connect(poll_fd->fd, (const struct sockaddr *)peer, sizeof *peer);
 }
@@ -444,7 +451,8 @@ static void run_connect(const char *address, int port) {
   while (!stopping || pending > 0) {
     double now = monotonic_time();
     if (!stopping && now >= open_at && pending < MAX_PENDING) {
-      connections[pending] = (struct connection){.started_at = now};
+      int ttl = MIN_TTL + opened % TTL_COUNT;
+      connections[pending] = (struct connection){.started_at = now, .ttl = ttl};
       poll_fds[pending] = (struct pollfd){.fd = -1};
       pending++;
       opened++;
@@ -608,9 +616,24 @@ static struct ether_arp build_arp_request(struct in_addr target) {
   return request;
 }
 
-/* Returns the number of replies from `target` until the monotonic clock reaches `deadline`. */
-static int count_arp_replies(int fd, struct in_addr target, double deadline) {
-  int replies = 0;
+struct arp_state {
+  int replies;
+  /* When the last reply arrived, or else when the run began. */
+  double answered_at;
+  double longest_silence;
+};
+
+static void end_silence(struct arp_state *state) {
+  double now = monotonic_time();
+  if (now - state->answered_at > state->longest_silence) {
+    state->longest_silence = now - state->answered_at;
+  }
+  state->answered_at = now;
+}
+
+/* Counts the replies from `target` until the monotonic clock reaches `deadline`. */
+static void read_arp_replies(struct arp_state *state, int fd, struct in_addr target,
+                             double deadline) {
   while (!stopping && monotonic_time() < deadline) {
     wait_until_readable(fd, deadline);
 
@@ -618,11 +641,11 @@ static int count_arp_replies(int fd, struct in_addr target, double deadline) {
     while (recv(fd, &reply, sizeof reply, MSG_DONTWAIT) == (ssize_t)sizeof reply) {
       bool is_from_target = memcmp(reply.arp_spa, &target, sizeof target) == 0;
       if (ntohs(reply.arp_op) == ARPOP_REPLY && is_from_target) {
-        replies++;
+        state->replies++;
+        end_silence(state);
       }
     }
   }
-  return replies;
 }
 
 /* If two gateways are active, there are more replies than requests. */
@@ -639,7 +662,7 @@ static void run_arp(const char *address, int count) {
   };
 
   int requests = 0;
-  int replies = 0;
+  struct arp_state state = {.answered_at = monotonic_time()};
   while (!stopping && requests < count) {
     struct sockaddr *peer = (struct sockaddr *)&broadcast;
     if (sendto(fd, &request, sizeof request, 0, peer, sizeof broadcast) < 0) {
@@ -648,9 +671,13 @@ static void run_arp(const char *address, int count) {
     requests++;
 
     double period = requests < count ? ARP_INTERVAL_S : ARP_REPLY_TIMEOUT_S;
-    replies += count_arp_replies(fd, target, monotonic_time() + period);
+    read_arp_replies(&state, fd, target, monotonic_time() + period);
   }
-  printf("{\"requests\": %d, \"replies\": %d}\n", requests, replies);
+  if (stopping) {
+    end_silence(&state);
+  }
+  printf("{\"requests\": %d, \"replies\": %d, \"longest_silence_s\": %.1f}\n", requests,
+         state.replies, state.longest_silence);
 }
 
 static _Noreturn void exit_with_usage(void) {

@@ -95,7 +95,6 @@ create_router() {
 
 # create_instance NAME NODE NETWORK ADDRESS INSTANCE_ID: creates a port, and plugs a network
 # namespace into it as Nova would a virtual machine. The routes are those that DHCP would give.
-# Its ARP entries outlast the test, for the reason in benches/packet-loss/topology/east-west.
 create_instance() {
   local name=$1 node=$2 network=$3 address=$4 port mac metadata
   port=$(neutron_create port '{"network_id": "'"$network"'", "binding:host_id": "'"$node"'",
@@ -110,7 +109,6 @@ create_instance() {
     ip link add $name mtu 1442 netns $node type veth peer name eth0 mtu 1442 netns $name
     nsenter --net=/run/netns/$node ip link set $name up
     nsenter --net=/run/netns/$name sh -ec '
-      echo 86400000 >/proc/sys/net/ipv4/neigh/eth0/base_reachable_time_ms
       ip link set eth0 address $mac up
       ip addr add $address/24 dev eth0
       ip route add default via ${address%.*}.1

@@ -55,11 +55,11 @@ assert_only_removed() {
 }
 
 @test "handover of Open vSwitch keeps traffic flowing" {
-  start_flows 'east-west:vm1>vm2' 'north-south:vm3>outside'
+  start_flows 'east-west:vm1>vm2' 'north-south:vm3>outside' 'ping-only:vm2>vm3'
 
   restart_daemonsets ovs
 
-  assert_loss east-west=0 "north-south=$MAX_PLANNED_LOSS"
+  assert_loss east-west=0 "north-south=$MAX_PLANNED_LOSS" "ping-only=$MAX_ARP_LOSS"
 }
 
 @test "uplink failure moves traffic away and back" {

@@ -54,7 +54,7 @@ print_result() {
     def gaps: [.gaps[:40][] | "\(.at % 86400 | strftime("%H:%M:%S")) \(.lost)"] | join(", ");
     (.flows[] | "\(.traffic): lost \(.echo.lost) of \(.echo.sent)"
       + ", longest gap \(.echo.longest_gap_s) s, skipped \(.echo.skipped), gaps \(.echo | gaps)"
-      + "; stream \(.stream); new connections \(.connect); download \(.download)"),
+      + "; ARP \(.arp); stream \(.stream); new connections \(.connect); download \(.download)"),
     "took \(.took_s) s; changed \(.changed); \(.notes)"
     | "      " + .' "$RUN_DIR/result"
 }

@@ -2,7 +2,10 @@
 # vm2 on node-b, vm3 on node-c, and `outside` on the provider network. topology/routers adds three more.
 
 # The flows, each as NAME:FROM>TO. The first one is the main flow in the report.
-TRAFFIC='east-west:vm1>vm2 north-south:vm3>outside'
+#
+# TCP acknowledgements keep an ARP entry from expiring (arp(7)). The flow named `ping-only` has no
+# TCP connection, so it needs endpoints that share no other flow.
+TRAFFIC='east-west:vm1>vm2 north-south:vm3>outside ping-only:vm2>vm3'
 # The flows through the other routers. They have no TCP connections.
 export ROUTER_TRAFFIC='middle-router:middle>outside last-router:last>outside inbound:outside>floating'
 # Time between two ICMP echo requests. With more flows, that rate would saturate the emulator.
@@ -14,6 +17,7 @@ endpoint_address() {
     outside) echo 172.31.70.100 ;;
     upstream) echo 172.31.70.254 ;;
     floating) echo 172.31.70.50 ;;
+    unbound) echo 192.168.70.200 ;;
     *) fail "unknown endpoint: $1" ;;
   esac
 }
@@ -53,6 +57,8 @@ start_traffic() {
       }
       start echo $address $INTERVAL_US
       case '$ROUTER_TRAFFIC' in *'$flow'*) exit ;; esac
+      case '${EVENT-} $from' in roll-*vm? | kill-*vm?) start arp $(endpoint_address unbound) 999999 ;; esac
+      [ $name != ping-only ] || exit 0
       start stream $address 7070
       case '${EVENT-}' in roll-* | kill-*) start connect $address 7070 ;; esac
       case '${EVENT-} $name' in gateway-*north-south) start download $address 7071 ;; esac"
@@ -90,7 +96,7 @@ stop_traffic() {
       cd /tmp/flows/${flow%%:*}
       result() { [ -s \$1 ] && cat \$1 || echo null; }
       printf '{\"traffic\": \"%s\"' ${flow%%:*}
-      for mode in echo stream connect download; do
+      for mode in echo arp stream connect download; do
         printf ', \"%s\": %s' \$mode \"\$(result \$mode)\"
       done
       echo '}'"

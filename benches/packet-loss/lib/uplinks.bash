@@ -83,7 +83,7 @@ create_bond_partner() {
 }
 
 # Creates the endpoint `direct`, a workload on $BOND_NODE with a port on the provider network. Its
-# traffic uses the node's own uplink. The ARP entries are static, as in topology/east-west.
+# traffic uses the node's own uplink.
 create_provider_workload() {
   nbctl --may-exist lsp-add outside bench-direct \
     -- lsp-set-addresses bench-direct '0a:00:00:00:71:0e 172.31.70.14'
@@ -94,9 +94,7 @@ create_provider_workload() {
     ip link set direct netns $BOND_NODE
     ip -n $BOND_NODE link set direct up
     ip -n direct link set eth0 address 0a:00:00:00:71:0e up
-    ip -n direct addr add 172.31.70.14/24 dev eth0
-    ip -n direct neigh replace 172.31.70.100 lladdr 0a:00:00:00:71:64 dev eth0 nud permanent
-    ip -n outside neigh replace 172.31.70.14 lladdr 0a:00:00:00:71:0e dev eth0 nud permanent"
+    ip -n direct addr add 172.31.70.14/24 dev eth0"
   guest-exec -n $BOND_NODE 'ovs-vsctl --timeout=20 --may-exist add-port br-int direct \
     -- set interface direct external_ids:iface-id=bench-direct'
 }

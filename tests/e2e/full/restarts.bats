@@ -125,8 +125,10 @@ ovs_pod_ready() {
   max_meters() {
     guest-exec -n node-c 'ovs-ofctl -O OpenFlow15 meter-features br-int' | grep -o 'max_meter:[0-9]*'
   }
-  if ! node_condition node-c OVSReady | grep -E 'Open vSwitch 3\.([0-4]\.|5\.[0-2] )'; then
-    skip 'this Open vSwitch keeps its meters'
+  version=$(k exec "$(pod_on node-c ovs)" -c ovs-vswitchd -- ovs-appctl version | head -n 1)
+  assert_matches 'the version is known' ' [0-9]+\.[0-9]+\.[0-9]+' "$version"
+  if [[ ! $version =~ \ 3\.([0-4]\.|5\.[0-2]$) ]]; then
+    skip "$version keeps its meters"
   fi
   # The meters of br-ex are in the same datapath, and ovn-controller leaves them alone.
   # shellcheck disable=SC2016 # expanded on the node
@@ -179,11 +181,11 @@ ovs_pod_ready() {
   done
   flows=$(foreign_flows)
   assert_output 'each node has a foreign rule' 3 grep -c 198.51.100.7 <<<"$flows"
-  start_flows 'east-west:vm1>vm2' 'north-south:vm3>outside'
+  start_flows 'east-west:vm1>vm2' 'north-south:vm3>outside' 'ping-only:vm2>vm3'
 
   restart_daemonsets ovs ovn-controller
 
-  assert_loss east-west=0 "north-south=$MAX_PLANNED_LOSS"
+  assert_loss east-west=0 "north-south=$MAX_PLANNED_LOSS" "ping-only=$MAX_ARP_LOSS"
   assert_output 'the Chassis rows are unchanged' "$rows" chassis_rows
   assert_output 'the foreign rules are unchanged' "$flows" foreign_flows
   # OVS 3.1.0 recreates the device whenever it starts.
