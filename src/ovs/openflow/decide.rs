@@ -75,6 +75,10 @@ impl Tables {
         self.flows.iter().chain(&self.openflow_10_flows)
     }
 
+    pub(super) fn has_only_flows(&self) -> bool {
+        self.tlv_mappings.is_empty() && self.meters.is_empty() && self.groups.is_empty()
+    }
+
     pub(super) fn may_have_openflow_10_flows(&self) -> bool {
         self.flows.iter().any(|flow| may_be_openflow_10(flow))
     }

@@ -193,7 +193,15 @@ impl<'a> Switch<'a> {
     /// An entry that the bridge rejects does not affect the others. Any other error ends the
     /// restore.
     pub async fn restore_tables(&self, saved: &Tables) -> Result<(), OpenFlowError> {
-        let current = self.fetch_with_newest_version().await?;
+        // Each dump is a process, for which new connections wait.
+        let current = if saved.has_only_flows() {
+            Tables {
+                flows: self.fetch_flows().await?,
+                ..Tables::default()
+            }
+        } else {
+            self.fetch_with_newest_version().await?
+        };
         let missing = decide::plan_additions(saved, &current);
         let mut rejections = Vec::new();
 
