@@ -19,8 +19,9 @@ export INTERVAL_US=$((1000000 / PACKETS_PER_SECOND))
 export MAX_PLANNED_LOSS=$((2 * PACKETS_PER_SECOND))
 export MAX_FAILOVER_LOSS=$((5 * PACKETS_PER_SECOND))
 # For a flow without TCP, while ovs-vswitchd restarts at both ends. An emulated node can leave ARP
-# unanswered for longer than Linux waits, so an entry that expires just then costs packets.
-export MAX_ARP_LOSS=$((10 * PACKETS_PER_SECOND))
+# unanswered for longer than Linux waits, so an entry that expires just then costs packets: up
+# to ten seconds of them at each end.
+export MAX_ARP_LOSS=$((2 * 10 * PACKETS_PER_SECOND))
 
 # Available with LAB_VARIANTS=cobaltcore.
 export COBALTCORE_IMAGE=${LAB_IMAGE%:*}:cobaltcore

@@ -8,8 +8,10 @@
 TRAFFIC='east-west:vm1>vm2 north-south:vm3>outside ping-only:vm2>vm3'
 # The flows through the other routers. They have no TCP connections.
 export ROUTER_TRAFFIC='middle-router:middle>outside last-router:last>outside inbound:outside>floating'
-# Time between two ICMP echo requests. With more flows, that rate would saturate the emulator.
-INTERVAL_US=${INTERVAL_US:-$((${ROUTERS:-0} > 0 ? 50000 : 10000))}
+
+# Prints the microseconds between two ICMP echo requests, unless INTERVAL_US sets them. At 100 per
+# second, three flows saturate the emulator.
+echo_interval() { echo "${INTERVAL_US:-$(($(wc -w <<<"$TRAFFIC") > 2 ? 50000 : 10000))}"; }
 
 endpoint_address() {
   case $1 in
@@ -55,7 +57,7 @@ start_traffic() {
         nsenter --net=/run/netns/$from setsid /run/traffic \$* >\$1 2>\$1.err </dev/null &
         echo \$! >\$1.pid
       }
-      start echo $address $INTERVAL_US
+      start echo $address $(echo_interval)
       case '$ROUTER_TRAFFIC' in *'$flow'*) exit ;; esac
       case '${EVENT-} $from' in roll-*vm? | kill-*vm?) start arp $(endpoint_address unbound) 999999 ;; esac
       [ $name != ping-only ] || exit 0

@@ -19,6 +19,8 @@ setup_file() {
   # See benches/packet-loss/topology/north-south.
   nbctl set NB_Global . options:bfd-mult=30
   "$BENCH/topology/install-traffic"
+  guest-exec \
+    'setsid nsenter --net=/run/netns/upstream /run/traffic serve 7070 >/dev/null 2>&1 </dev/null &'
 
   network=$(create_network 192.168.70.0/24)
   create_router "$network"
