@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use clap::{Args, ValueEnum};
-use futures::{FutureExt, StreamExt};
+use futures::{FutureExt, StreamExt, stream};
 use k8s_openapi::api::core::v1::Pod;
 use kube::runtime::{WatchStreamExt, watcher};
 use ovn_chassis_api::conditions::chassis::{
@@ -15,7 +15,7 @@ use ovn_chassis_api::conditions::chassis::{
     SPEC_ACCEPTED,
 };
 use ovn_chassis_api::lists::{format_count, format_name_list};
-use ovn_chassis_api::reason::{MissingNodesReason, Reason, RolloutReason};
+use ovn_chassis_api::reason::{MissingNodesReason, Reason};
 use ovn_chassis_api::{NodePhase, OVNChassis, OVNChassisNode, Role, UnservedPort};
 use ovn_chassis_controller::health;
 use ovn_chassis_runtime::k8s::pods::PodView;
@@ -148,8 +148,12 @@ fn format_optional(value: Option<impl ToString>) -> String {
 /// gateway port carries no traffic, or a rollout has stopped.
 pub async fn run(args: StatusArgs) -> Result<()> {
     let cluster = Cluster::connect(&args.target).await?;
-    let events = watcher(cluster.api::<OVNChassisNode>(), watcher::Config::default());
-    let mut changes = pin!(events.default_backoff().touched_objects());
+    let node_events = watcher(cluster.api::<OVNChassisNode>(), watcher::Config::default());
+    let chassis_events = watcher(cluster.api::<OVNChassis>(), watcher::Config::default());
+    let mut changes = pin!(stream::select(
+        node_events.default_backoff().map(drop),
+        chassis_events.default_backoff().map(drop),
+    ));
     let mut printed = BTreeSet::new();
     let use_color = std::io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none();
 
@@ -368,8 +372,7 @@ fn format_chassis(chassis: &OVNChassis) -> Vec<String> {
         OBJECTS_READABLE,
     ];
     for condition in &status.conditions {
-        let is_complete = condition.reason.parse() == Ok(RolloutReason::RolloutComplete);
-        let is_notable = !condition.message.is_empty() && !is_complete;
+        let is_notable = !condition.message.is_empty();
         // The table has no rows for nodes that could not be added.
         let lacks_nodes = condition.type_ == NODES_READY
             && condition.reason.parse::<MissingNodesReason>().is_ok();

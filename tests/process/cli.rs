@@ -11,6 +11,7 @@ use crate::gateways::bind_port;
 use crate::make_before_break::{move_ports, priorities, wait_lowered};
 use test_support::binaries::{ovn_chassis, tool};
 use test_support::central::Topology;
+use test_support::daemon::DaemonCommand;
 use test_support::kube_api::{NODE, OVN_CHASSIS};
 use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 use test_support::{poll_until, poll_until_true};
@@ -106,6 +107,24 @@ fn status_fails_without_a_controller() {
         let (_, output) = wait_for_output(spawn_in_namespace(&world, "status"));
         output.contains("no controller is running")
     });
+}
+
+#[test]
+fn watch_shows_the_end_of_a_rollout() {
+    let node = "watched-a";
+    let mut world = World::ready("watch", Topology::default().without_northd(), &[node], &[]);
+    let handover = world.stage(node, "ovs");
+    world.wait_condition("RolloutReady", "True", "RolloutProgressing");
+
+    let watch = DaemonCommand::new("watch", ovn_chassis(), &world.node(node).dir)
+        .args(["status", "--watch", "-n", &world.namespace])
+        .path_env("KUBECONFIG", &world.control_plane.admin_kubeconfig)
+        .start();
+    let wait_for = |line| poll_until_true(line, DEFAULT_TIMEOUT, || watch.log().contains(line));
+    wait_for("RolloutProgressing");
+
+    world.finish_handover(node, &handover);
+    wait_for("RolloutComplete");
 }
 
 #[test]
