@@ -1,10 +1,13 @@
 //! Restarts that preserve the kernel's flows, and the watchdog that ends them without an agent.
 
+use std::fs::File;
 use std::process::{Command, Stdio};
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use test_support::timers::Timer;
 
-use super::node::{CONTROLLER, Container, Node, Pod, VSWITCHD, kill_process, wait_until};
+use super::node::{CONTROLLER, Container, Node, OVSDB, Pod, VSWITCHD, kill_process, wait_until};
 
 /// Long enough for a test to observe the flag.
 const SHORT_WATCHDOG: Timer = Timer::new("WATCHDOG_TIMEOUT", 4000);
@@ -178,4 +181,32 @@ fn controller_start_keeps_old_flows() {
     assert_eq!(run_controller(&node, &pod), "\"20000\"");
     assert_eq!(get(&node, "bridge br-int", "external_ids:ovn-nb-cfg"), "");
     assert_eq!(restart_vswitchd(&node, &pod, &mut ovs[1]), "\"20000\"");
+}
+
+#[test]
+fn stalled_database_keeps_kernel_flows() {
+    let node = Node::new();
+    let pod = node.pod("pod-a");
+    let mut containers = pod.start_ovs();
+    fill_bridge(&node);
+    kill_process(node.pid(VSWITCHD));
+    assert_eq!(containers[1].exit_code(), 137);
+
+    // The lock holds the entrypoint between its first query and its first write.
+    let lock = File::create(node.path("run").join("warm-restart.lock")).unwrap();
+    lock.lock().unwrap();
+    let again = pod.start(VSWITCHD);
+    wait_until("the database has answered", || {
+        again.log().contains("removed stale file")
+    });
+    let database = Pid::from_raw(node.pid(OVSDB).unwrap());
+    kill(database, Signal::SIGSTOP).unwrap();
+    drop(lock);
+    wait_until("a request has timed out", || {
+        again.log().contains("cannot set flow-restore-wait")
+    });
+    kill(database, Signal::SIGCONT).unwrap();
+
+    wait_until("the daemon is back", || node.pid(VSWITCHD).is_some());
+    assert_eq!(flag(&node), "\"true\"");
 }
