@@ -256,6 +256,16 @@ fn monitor_requests() -> BTreeMap<String, MonitorRequest> {
     ])
 }
 
+/// Reads only the `Open_vSwitch` row, so the cost does not grow with the number of ports. `id` and the
+/// fields for bridges and ports stay empty. Returns `None` while the database is unavailable.
+pub fn read_settings(view: &View) -> Option<LocalDatabase> {
+    let replica = view.current()?;
+    let root = replica.table("Open_vSwitch").values().next()?;
+    let mut settings = LocalDatabase::default();
+    settings.parse_root(root).ok()?;
+    Some(settings)
+}
+
 /// Waits for the next database change. Never returns if the client has terminated; the reconcile
 /// loop then exits the agent.
 pub async fn next_change(view: &mut View) {

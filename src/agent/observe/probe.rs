@@ -13,7 +13,7 @@ use tokio::process::Command;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::database::next_change;
+use super::database::{next_change, read_settings};
 use super::host::{Address, read_addresses, read_conntrack, read_missing_modules};
 use super::workloads::Workloads;
 use crate::agent::mode::Mode;
@@ -21,7 +21,7 @@ use crate::host::daemon::Daemon;
 use crate::host::foreign::{find_foreign_beside_ours, find_foreign_ovs, find_listener};
 use crate::host::pod::Node;
 use crate::ovs::appctl::{AppctlError, OpenFlowCounts, fetch_openflow_counts};
-use crate::ovs::datapath::{fetch_max_meters, integration_bridge};
+use crate::ovs::datapath::fetch_max_meters;
 use crate::ovs::run::run;
 use crate::ovs::rundir::RunDirs;
 
@@ -346,16 +346,7 @@ async fn reset_cluster_state_if_needed(
 }
 
 fn read_external_id(view: &View, key: &str) -> Option<String> {
-    let replica = view.current()?;
-    let root = replica.table("Open_vSwitch").values().next()?;
-    let value = root.map_entry("external_ids", key).ok()??;
-    Some(value.to_owned())
-}
-
-fn read_integration_bridge(view: &View) -> Option<String> {
-    let replica = view.current()?;
-    let root = replica.table("Open_vSwitch").values().next()?;
-    Some(integration_bridge(root).to_owned())
+    read_settings(view)?.external_ids.remove(key)
 }
 
 /// The query costs a process, so each instance of `ovs-vswitchd` is asked once, after its restart.
@@ -363,7 +354,7 @@ async fn query_meters(node: &Node, view: &View, probes: &Probes) -> Option<Meter
     if probes.vswitchd.is_err() || node.read_flow_hold().is_some() {
         return None;
     }
-    let bridge = read_integration_bridge(view)?;
+    let bridge = read_settings(view)?.integration_bridge;
     let socket = std::fs::metadata(node.dirs.ovs.join(format!("{bridge}.mgmt"))).ok()?;
     let started_at = socket.modified().ok()?;
     if let Some(known) = probes.meters.filter(|known| known.started_at == started_at) {

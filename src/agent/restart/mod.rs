@@ -12,7 +12,7 @@ use tokio::sync::watch;
 
 use self::plan::{Completion, History, RestartState, check_controller, check_flow_restore_wait};
 use super::mode::Mode;
-use super::observe::database::{LocalDatabase, next_change};
+use super::observe::database::{next_change, read_settings};
 use crate::host::changes::Changes;
 use crate::host::claim::Claim;
 use crate::host::daemon::Daemon;
@@ -101,21 +101,12 @@ async fn poll(
     restarts: Restarts,
     history: &mut History,
 ) -> Option<Duration> {
-    let snapshot = view
-        .current()
-        .and_then(|replica| LocalDatabase::parse(&replica).ok());
-    let holds_lock = node
-        .state_dir
-        .is_running(Daemon::OvnController)
-        .unwrap_or(false);
+    let settings = read_settings(view);
     let mut observed = RestartState {
         now: uptime(),
-        flow_restore_wait: snapshot.as_ref().map(|snapshot| snapshot.flow_restore_wait),
+        flow_restore_wait: settings.as_ref().map(|settings| settings.flow_restore_wait),
         vswitchd: restarts.vswitchd.filter(has_started),
         controller: restarts.controller.filter(has_started),
-        controller_running: holds_lock,
-        controller_is_tracked: holds_lock && restarts.controller.as_ref().is_none_or(has_started),
-        restore_pending: node.is_openflow_restore_pending() || node.is_tunnel_restore_pending(),
         ..RestartState::default()
     };
     if !observed.needs_polling() || !claim.is_held().unwrap_or(false) {
@@ -123,12 +114,21 @@ async fn poll(
         return None;
     }
 
+    let holds_lock = node
+        .state_dir
+        .is_running(Daemon::OvnController)
+        .unwrap_or(false);
+    observed.controller_running = holds_lock;
+    observed.controller_is_tracked =
+        holds_lock && restarts.controller.as_ref().is_none_or(has_started);
+    observed.restore_pending =
+        node.is_openflow_restore_pending() || node.is_tunnel_restore_pending();
     query_daemons(node, database, &mut observed).await;
     history.record(&observed);
 
     let dump_flows = observed.should_dump_flows(history);
-    if dump_flows && let Some(snapshot) = &snapshot {
-        let bridge = &snapshot.integration_bridge;
+    if dump_flows && let Some(settings) = &settings {
+        let bridge = &settings.integration_bridge;
         match datapath::fetch_oldest_flow_age(&node.dirs, bridge).await {
             Ok(Some(age)) => observed.oldest_flow = Some(age),
             Ok(None) => history.record_empty_dump(&observed),
