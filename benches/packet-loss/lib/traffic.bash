@@ -10,8 +10,12 @@ TRAFFIC='east-west:vm1>vm2 north-south:vm3>outside ping-only:vm2>vm3'
 export ROUTER_TRAFFIC='middle-router:middle>outside last-router:last>outside inbound:outside>floating'
 
 # Prints the microseconds between two ICMP echo requests, unless INTERVAL_US sets them. At 100 per
-# second, three flows saturate the emulator.
-echo_interval() { echo "${INTERVAL_US:-$(($(wc -w <<<"$TRAFFIC") > 2 ? 50000 : 10000))}"; }
+# second, three flows or many routers saturate the emulator.
+echo_interval() {
+  local flows
+  flows=$(wc -w <<<"$TRAFFIC")
+  echo "${INTERVAL_US:-$((flows > 2 || ROUTERS > 0 ? 50000 : 10000))}"
+}
 
 endpoint_address() {
   case $1 in
