@@ -71,6 +71,7 @@ fn make_ready(world: &mut World, node: &str) {
         })
     });
     world.merge_node_status(node, json!({"conditions": conditions, "reportedBy": null}));
+    world.report_idle(node);
 }
 
 /// Creates two gateways. The first hosts the port `lr0-p0`, and the second is its successor.

@@ -10,7 +10,7 @@ use test_support::poll_until;
 use test_support::timers;
 use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 
-use crate::cli::assert_command;
+use crate::cli::{assert_command, assert_exit, spawn_in_namespace};
 use crate::cordon::{wait_for_ports, wait_for_reason};
 use crate::gateways::{
     bind_port, connect_to_physnet1, has_gateway_flag, patch_spec, wait_for_message,
@@ -46,6 +46,7 @@ pub fn report(world: &World, node: &str, failed: &[&str]) {
         ),
     ];
     let status = json!({"conditions": conditions, "failedNetworks": networks, "reportedBy": null});
+    world.report_idle(node);
     world.merge_node_status(node, status);
 }
 
@@ -177,9 +178,46 @@ fn carrier_loss_moves_ports() {
     assert!(has_gateway_flag(&world, "carrier-a"));
 }
 
+/// Connects the inside of the router to `physnet2`, and reports that network as used on `gateway`.
+fn add_vlan_tenant_network(world: &World, gateway: &str) {
+    let commands = [
+        "lrp-add lr0 lr0-inside 0a:00:00:00:00:99 192.168.99.1/24",
+        "ls-add tenant",
+        "lsp-add tenant tenant-lr0",
+        "lsp-set-type tenant-lr0 router",
+        "lsp-set-options tenant-lr0 router-port=lr0-inside",
+        "lsp-add tenant tenant-wire",
+        "lsp-set-type tenant-wire localnet",
+        "lsp-set-options tenant-wire network_name=physnet2",
+    ];
+    let transaction = commands.join(" -- ");
+    world.central.nbctl(&Vec::from_iter(transaction.split(' ')));
+    world.merge_node_status(gateway, json!({"usedNetworks": ["physnet2"]}));
+}
+
+#[test]
+fn failed_network_counts_once_a_router_uses_it() {
+    let (world, [a, b]) = gateways("unused", ["unused-a", "unused-b"]);
+
+    report(&world, "unused-b", &["physnet2"]);
+    world.wait_condition_message("UplinksReady", "False", "NodesUnhealthy", &["unused-b"]);
+    let park = spawn_in_namespace(&world, "park unused-a");
+    wait_lowered(&world, &a);
+    bind_port(&world, "lr0-p0", &b);
+    assert_exit(park, 0, &["node/unused-a parked"]);
+    assert_eq!(
+        world.chassis_node("unused-b").unwrap()["status"]["lifecycle"]["holdDown"],
+        Value::Null
+    );
+
+    add_vlan_tenant_network(&world, "unused-b");
+    wait_for_reason(&world, "unused-b", "Parked", "GatewayFailed");
+}
+
 #[test]
 fn ports_follow_the_working_uplink() {
     let (world, [a, b]) = gateways("switch", ["switch-a", "switch-b"]);
+    add_vlan_tenant_network(&world, "switch-b");
 
     // Even a standby gives way. When both have lost the uplink, the port stays.
     report(&world, "switch-b", &["physnet1"]);
@@ -254,7 +292,7 @@ fn gateway_waits_for_declared_uplink() {
 /// Reports the state of a probe of `physnet1`.
 fn report_probe(world: &World, node: &str, state: &str) {
     let probe = json!({"network": "physnet1", "target": "192.0.2.1", "state": state});
-    let status = json!({"probes": [probe]});
+    let status = json!({"probes": [probe], "passedBarrier": null});
     world.merge_node_status(node, status);
 }
 

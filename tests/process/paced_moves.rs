@@ -1,5 +1,7 @@
 //! Planned moves go in batches, and are undone if a batch is not claimed.
 
+use std::time::Duration;
+
 use serde_json::json;
 use test_support::central::Topology;
 use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
@@ -89,12 +91,14 @@ fn ports_leave_and_return_in_batches() {
 #[test]
 fn batch_waits_until_both_gateways_are_idle() {
     let nodes = ["idle-a", "idle-b"];
-    let timer = timers::Timer::new("BARRIER_TIMEOUT", 600_000);
-    let (world, [a, b]) = gateways(nodes, &[], &[timer]);
+    let (world, [a, b]) = gateways(nodes, &[], &[]);
     let pass_barrier = |node: &str, number: i64| {
         let status = json!({"passedBarrier": number});
         world.merge_node_status(node, status);
     };
+    for node in nodes {
+        pass_barrier(node, 0);
+    }
 
     annotate(&world, "idle-a", PARK_ANNOTATION, Some("true"));
     wait_for_message(&world, "idle-a", &["idle ovn-controller on: idle-"]);
@@ -113,6 +117,39 @@ fn batch_waits_until_both_gateways_are_idle() {
     assert_eq!(priorities(&world, &a), [0, 9, 9, 9]);
     pass_barrier("idle-b", 2);
     wait_preferred(&world, PORTS[1], &b);
+}
+
+#[test]
+fn rest_moves_together_when_the_budget_ends() {
+    let flags = ["--job-deadline-seconds", "5"];
+    let (world, [a, b]) = gateways(["rest-a", "rest-b"], &flags, &[]);
+
+    annotate(&world, "rest-a", PARK_ANNOTATION, Some("true"));
+    wait_preferred(&world, PORTS[0], &b);
+    release_port(&world, PORTS[0]);
+    world.wait_reconciled_after(Duration::from_secs(4));
+    assert_eq!(priorities(&world, &a), [0, 9, 9, 9]);
+
+    bind_port(&world, PORTS[0], &b);
+    wait_for_message(
+        &world,
+        "rest-a",
+        &["last 3 gateway ports of node rest-a", "its 4s"],
+    );
+    assert_eq!(priorities(&world, &a), [0; 4]);
+}
+
+#[test]
+fn outage_of_northd_does_not_use_the_budget() {
+    let flags = ["--job-deadline-seconds", "10"];
+    let (world, [a, b]) = gateways(["away-a", "away-b"], &flags, &[timers::CLAIM_TIMEOUT]);
+
+    annotate(&world, "away-a", PARK_ANNOTATION, Some("true"));
+    wait_preferred(&world, PORTS[0], &b);
+    world.wait_reconciled_after(Duration::from_secs(8));
+    bind_port(&world, PORTS[0], &b);
+    wait_preferred(&world, PORTS[1], &b);
+    assert_eq!(priorities(&world, &a), [0, 0, 0, 9]);
 }
 
 #[test]
@@ -195,7 +232,7 @@ fn failed_drain_does_not_prevent_a_failover_by_probe() {
 
     for (node, state) in [("stuck-b", "Answered"), ("stuck-a", "Unanswered")] {
         let probe = json!({"network": "physnet1", "target": "203.0.113.1", "state": state});
-        world.merge_node_status(node, json!({"probes": [probe]}));
+        world.merge_node_status(node, json!({"probes": [probe], "passedBarrier": null}));
     }
     poll_until_true("a witness to be asked", DEFAULT_TIMEOUT, || {
         barrier() > previous
@@ -225,7 +262,7 @@ fn progress_extends_the_deadline_of_a_drain() {
     for port in PORTS {
         wait_preferred(&world, port, &b);
         // Together, the four ports take longer than the deadline.
-        std::thread::sleep(std::time::Duration::from_millis(1600));
+        std::thread::sleep(Duration::from_millis(1600));
         bind_port(&world, port, &b);
     }
     world.node_mut("slow-a").agent.as_mut().unwrap().respawn();

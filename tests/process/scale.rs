@@ -135,6 +135,7 @@ pub fn applied_status(chassis_node: &Value) -> Value {
         "observedGeneration": chassis_node["metadata"]["generation"],
         "observed": observed,
         "conditions": conditions,
+        "passedBarrier": i32::MAX,
     })
 }
 

@@ -269,3 +269,37 @@ create_vlan_network() {
   patch_chassis "$correct"
   wait_for_recovery
 }
+
+@test "failed network that no port uses is only reported" {
+  start_with_two_gateways
+  active=$(chassis_uuid node-a)
+  mappings=$(k get ovnchassis "$CHASSIS" -o json | jq -c '.spec | {bridgeMappings}')
+  for node in $LAB_NODES; do
+    guest-exec "ip link add spare-$node up type veth peer name eth2 netns $node"
+  done
+  patch_chassis "$(jq -c '.bridgeMappings += [
+    {physicalNetwork: "physnet2", bridge: "br-2", interface: "eth2"}]' <<<"$mappings")"
+  defer patch_chassis "$mappings"
+  for node in node-a node-b; do
+    eventually 300 "$node has the network" \
+      output_matches '^True UplinksUp: .*physnet2' node_condition $node UplinksReady
+  done
+  eventually 300 'the rollout has ended' \
+    output_is '' k get ocn -o jsonpath='{.items[*].spec.rolloutSlot.step}'
+  wait_for_recovery
+
+  for node in node-a node-b; do
+    guest-exec "ip link set spare-$node down"
+    eventually 60 'the status names the node and the network' \
+      output_matches "$node: UplinkDown: physical network physnet2" failing_status
+    wait_for_north_south
+    assert_output 'node-a still hosts the port' "$active" active_chassis
+  done
+
+  ovn-chassis park node-a
+  assert_output 'node-b hosts the port' "$(chassis_uuid node-b)" active_chassis
+  wait_for_north_south
+  ovn-chassis unpark node-a
+  assert_output 'the port is back' "$active" active_chassis
+  wait_for_north_south
+}

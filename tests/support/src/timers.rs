@@ -44,10 +44,9 @@ pub const HEARTBEATS: [Timer; 2] = [
 ];
 
 /// The timers of a new [`World`](crate::world::World).
-pub const SHORT_TIMERS: [Timer; 15] = [
+pub const SHORT_TIMERS: [Timer; 14] = [
     // The controller
     UNPARK_DELAY,
-    Timer::new("BARRIER_TIMEOUT", 1000),
     // Many tests stop an agent, and report on its behalf.
     Timer::new("HEARTBEAT_TIMEOUT", 3_600_000),
     Timer::new("RESYNC_INTERVAL", 3000),

@@ -399,6 +399,12 @@ impl World {
         };
         let status = json!({"conditions": conditions, field: pod["metadata"]["uid"]});
         self.merge_node_status(node, status);
+        self.report_idle(node);
+    }
+
+    /// Passes all future barriers on behalf of the node's agent, which must be stopped.
+    pub fn report_idle(&self, node: &str) {
+        self.merge_node_status(node, json!({"passedBarrier": i32::MAX}));
     }
 
     /// Merges `status` into the status of a node's OVNChassisNode.

@@ -11,8 +11,7 @@ use ovn_chassis_api::ids::NodeName;
 use ovn_chassis_api::lists::{format_count, truncate_text};
 use ovn_chassis_api::reason::Reason;
 use ovn_chassis_api::{
-    DrainFailure, HoldDown, Lifecycle, MAX_LISTED_PORTS, MAX_STATUS_STRING_LENGTH, OVNChassisNode,
-    PlacementStatus,
+    DrainFailure, Lifecycle, MAX_LISTED_PORTS, MAX_STATUS_STRING_LENGTH, OVNChassisNode,
 };
 use ovn_chassis_ovn::northbound::priority::ORIGINAL_PRIORITY_KEY;
 use ovn_chassis_runtime::k8s::KubeError;
@@ -122,10 +121,9 @@ pub fn placement_events(observed: &ObservedNode) -> Vec<Event> {
     let name = &observed.name;
     let old = &observed.chassis_node.lifecycle().placement;
     let new = &observed.placement.status;
-    let is_failing = |status: &PlacementStatus| status.hold_down.iter().any(HoldDown::is_failing);
     let mut events = Vec::new();
 
-    if is_failing(new) && !is_failing(old) {
+    if new.is_failing() && !old.is_failing() {
         let cause = observed.health.problem().unwrap_or_default();
         let note = format!("parking node {name}, which has stopped forwarding: {cause}");
         events.push(warning(Reason::GatewayFailed.as_str(), &note));

@@ -13,12 +13,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use ovn_chassis_api::ids::SystemId;
-use ovn_chassis_runtime::ops::PolicyTimer;
 
 use super::pace::time_until;
-
-/// How long a move waits for an agent. It then goes on without that agent until it answers.
-const BARRIER_TIMEOUT: PolicyTimer = PolicyTimer::new("BARRIER_TIMEOUT", Duration::from_secs(60));
 
 /// Whether a batch may start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -34,8 +30,9 @@ pub enum Passage {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Request {
     number: i64,
-    deadline: Instant,
-    /// It was still unanswered at its deadline.
+    /// Since when the agent owes an answer. Asking it again does not restart the wait.
+    unanswered_since: Option<Instant>,
+    /// It was not answered in time.
     is_overdue: bool,
     /// Ports have moved since, so its answer proves nothing.
     is_outdated: bool,
@@ -48,8 +45,14 @@ pub struct Barrier {
 }
 
 impl Barrier {
-    /// `passed` has `status.passedBarrier` of each node that takes part in the next batch.
-    pub fn check(&mut self, passed: &BTreeMap<SystemId, i64>, now: Instant) -> Passage {
+    /// `passed` has `status.passedBarrier` of each node that takes part in the next batch. After
+    /// `limit`, the move goes on without an agent until that answers.
+    pub fn check(
+        &mut self,
+        passed: &BTreeMap<SystemId, i64>,
+        limit: Duration,
+        now: Instant,
+    ) -> Passage {
         let mut unasked = Vec::new();
         let mut awaited = Vec::new();
         let mut delay = Duration::MAX;
@@ -60,10 +63,11 @@ impl Barrier {
                 continue;
             };
             let is_answered = *passed >= request.number;
+            request.unanswered_since.take_if(|_| is_answered);
             if request.is_outdated && (is_answered || !request.is_overdue) {
                 unasked.push(id.clone());
-            } else if !is_answered {
-                let remaining = time_until(request.deadline, now);
+            } else if let Some(since) = request.unanswered_since {
+                let remaining = time_until(since + limit, now);
                 request.is_overdue = remaining.is_none();
                 awaited.extend(remaining.map(|_| id.clone()));
                 delay = delay.min(remaining.unwrap_or(Duration::MAX));
@@ -81,9 +85,11 @@ impl Barrier {
 
     /// Records that `status.lifecycle.barrier` of a node was set to `number`.
     pub fn record_request(&mut self, id: SystemId, number: i64, now: Instant) {
+        let previous = self.requests.get(&id);
+        let unanswered_since = previous.and_then(|request| request.unanswered_since);
         let request = Request {
             number,
-            deadline: now + BARRIER_TIMEOUT.get(),
+            unanswered_since: unanswered_since.or(Some(now)),
             is_overdue: false,
             is_outdated: false,
         };
@@ -102,6 +108,8 @@ impl Barrier {
 mod tests {
     use super::*;
 
+    const LIMIT: Duration = Duration::from_secs(80);
+
     fn passed(a: i64, b: i64) -> BTreeMap<SystemId, i64> {
         [("a".into(), a), ("b".into(), b)].into()
     }
@@ -109,7 +117,7 @@ mod tests {
     fn ask_both(now: Instant) -> Barrier {
         let mut barrier = Barrier::default();
         let both = vec!["a".into(), "b".into()];
-        assert_eq!(barrier.check(&passed(0, 7), now), Passage::Ask(both));
+        assert_eq!(barrier.check(&passed(0, 7), LIMIT, now), Passage::Ask(both));
         barrier.record_request("a".into(), 1, now);
         barrier.record_request("b".into(), 8, now);
         barrier
@@ -119,33 +127,46 @@ mod tests {
     fn each_batch_needs_new_answers() {
         let now = Instant::now();
         let mut barrier = ask_both(now);
-        let waiting = Passage::Wait(vec!["b".into()], BARRIER_TIMEOUT.get());
-        assert_eq!(barrier.check(&passed(1, 7), now), waiting);
+        let waiting = Passage::Wait(vec!["b".into()], LIMIT);
+        assert_eq!(barrier.check(&passed(1, 7), LIMIT, now), waiting);
         // Another move has asked it again.
-        assert_eq!(barrier.check(&passed(1, 9), now), Passage::Passed);
+        assert_eq!(barrier.check(&passed(1, 9), LIMIT, now), Passage::Passed);
 
         barrier.invalidate();
         let both = vec!["a".into(), "b".into()];
-        assert_eq!(barrier.check(&passed(1, 9), now), Passage::Ask(both));
+        assert_eq!(barrier.check(&passed(1, 9), LIMIT, now), Passage::Ask(both));
+    }
+
+    #[test]
+    fn asking_again_does_not_restart_the_wait() {
+        let start = Instant::now();
+        let mut barrier = ask_both(start);
+        barrier.invalidate();
+        barrier.check(&passed(1, 7), LIMIT, start + LIMIT / 2);
+        barrier.record_request("a".into(), 2, start + LIMIT / 2);
+        barrier.record_request("b".into(), 9, start + LIMIT / 2);
+
+        let waiting = Passage::Wait(vec!["a".into()], LIMIT / 2);
+        assert_eq!(barrier.check(&passed(1, 7), LIMIT, start + LIMIT), waiting);
     }
 
     #[test]
     fn silent_agent_delays_a_move_once() {
         let start = Instant::now();
-        let now = start + BARRIER_TIMEOUT.get();
+        let now = start + LIMIT;
         let mut barrier = ask_both(start);
-        assert_eq!(barrier.check(&passed(1, 7), now), Passage::Passed);
+        assert_eq!(barrier.check(&passed(1, 7), LIMIT, now), Passage::Passed);
 
         barrier.invalidate();
         assert_eq!(
-            barrier.check(&passed(1, 7), now),
+            barrier.check(&passed(1, 7), LIMIT, now),
             Passage::Ask(vec!["a".into()])
         );
         barrier.record_request("a".into(), 2, now);
-        assert_eq!(barrier.check(&passed(2, 7), now), Passage::Passed);
+        assert_eq!(barrier.check(&passed(2, 7), LIMIT, now), Passage::Passed);
 
         assert_eq!(
-            barrier.check(&passed(2, 8), now),
+            barrier.check(&passed(2, 8), LIMIT, now),
             Passage::Ask(vec!["b".into()])
         );
     }

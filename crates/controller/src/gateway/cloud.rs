@@ -1,6 +1,7 @@
 //! What the placement of gateway ports reads: the nodes, and both OVN databases. Pure.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Node;
 use ovn_chassis_api::ids::SystemId;
@@ -52,6 +53,9 @@ pub trait Cloud {
 
     /// The physical network of each gateway port. `None` while they are being fetched.
     fn networks(&self) -> Option<Arc<PhysicalNetworks>>;
+
+    /// How long a planned move may take.
+    fn move_budget(&self) -> Duration;
 
     /// The node name of a chassis, or its system-id if the controller does not manage it.
     fn display_name(&self, id: &SystemId) -> String;

@@ -3,6 +3,9 @@
 //! Every node has to follow a move: the old gateway must release the ports, and all others must
 //! send to the new one. So a batch waits for restarts, and no rollout starts one while
 //! `status.lifecycle.portMove` is `Running` on any node. That is stored before the first batch.
+//!
+//! The [`Budget`] limits the waits, except that for the restart of a gateway which has to release
+//! or claim the ports. That one lasts until the restart would count as a failure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::once;
@@ -14,8 +17,9 @@ use ovn_chassis_api::lists::{MAX_QUOTE_BYTES, format_name_list, truncate_text};
 use ovn_chassis_api::names::{PARK_ANNOTATION, PARK_FORCED};
 
 use super::barrier::{Barrier, Passage};
+use super::budget::Budget;
 use super::cloud::{AssessedNode, Cloud};
-use super::parking;
+use super::networks;
 use super::transaction::{Direction, Transaction};
 use crate::health::RESTART_GRACE_PERIOD;
 
@@ -88,56 +92,91 @@ pub enum Clearance {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Gate {
     pub barrier: Barrier,
-    /// Since when some node has been restarting without a break.
-    restarts_since: Option<Instant>,
+    /// Since when a gateway of the next batch has been restarting without a break.
+    gateway_restart_since: Option<Instant>,
+    /// How much of the budget the restarts of other nodes have taken.
+    restart_time: Duration,
+    /// [`Budget::time_left`] at the latest check, if that waited for such a restart.
+    waited_at: Option<Duration>,
     /// [`Survey::failed`] at the latest check.
     pub ignored_nodes: Vec<String>,
 }
 
 impl Gate {
+    /// Returns the part of the budget that the restarts of other nodes have taken since the latest
+    /// check, and adds it to their total.
+    pub fn charge_restarts(&mut self, budget: Budget) -> Duration {
+        let waited_at = self.waited_at.take().unwrap_or_default();
+        let time = waited_at.saturating_sub(budget.time_left);
+        self.restart_time += time;
+        time
+    }
+
     /// Checks the next `batch` of `node`.
     pub fn check(
         &mut self,
         cloud: &impl Cloud,
         node: &AssessedNode,
         batch: &Transaction,
+        budget: Budget,
         now: Instant,
     ) -> Clearance {
         let survey = Survey::new(&cloud.nodes());
+        self.ignored_nodes.clone_from(&survey.failed);
+
         let hosts = read_hosts(cloud, batch);
-        let hindrance = match find_obstacle(cloud, &survey, node, batch, &hosts) {
-            Some(obstacle) => {
-                self.restarts_since = None;
-                Some(Clearance::Blocked(obstacle))
-            }
-            None => self.await_restarts(&survey, now),
-        };
-        self.ignored_nodes = survey.failed;
-        if let Some(clearance) = hindrance {
+        if let Some(obstacle) = find_obstacle(cloud, &survey, node, batch, &hosts) {
+            self.interrupt();
+            return Clearance::Blocked(obstacle);
+        }
+
+        let mut gateways = hosts.iter().chain(read_destinations(cloud, batch));
+        let is_restarting = |id| cloud.node(id).is_some_and(|node| node.health.is_restarting);
+        let has_restart = gateways.any(is_restarting);
+        if self.await_gateways(has_restart, now) || self.await_restarts(&survey, budget) {
             self.barrier.invalidate();
-            return clearance;
+            return Clearance::Restarts(survey.restarting);
+        }
+        if budget.time_left.is_zero() {
+            return Clearance::Granted;
         }
 
         let changes = batch.steps.iter().flat_map(|step| &step.changes);
-        let mut ends = hosts;
+        let mut ends = hosts.clone();
         ends.extend(changes.map(|change| change.old.chassis.clone()));
-        match self.barrier.check(&read_passed_barriers(cloud, ends), now) {
+        let passed = read_passed_barriers(cloud, ends);
+        match self.barrier.check(&passed, budget.wait_limit(), now) {
             Passage::Passed => Clearance::Granted,
             Passage::Ask(ids) => Clearance::Ask(ids),
             Passage::Wait(ids, delay) => {
-                Clearance::Busy(ids.iter().map(|id| cloud.display_name(id)).collect(), delay)
+                let names = ids.iter().map(|id| cloud.display_name(id));
+                Clearance::Busy(names.collect(), delay.min(budget.time_left))
             }
         }
     }
 
-    /// In a large cloud some node may always be restarting, so the wait has a limit.
-    fn await_restarts(&mut self, survey: &Survey, now: Instant) -> Option<Clearance> {
-        if survey.restarting.is_empty() {
-            self.restarts_since = None;
-            return None;
+    /// Records that the move cannot proceed. It waits for its gateways anew once it can.
+    pub fn interrupt(&mut self) {
+        self.barrier = Barrier::default();
+        self.gateway_restart_since = None;
+    }
+
+    /// Returns whether to wait. A pod that is stuck terminating looks like an endless restart.
+    fn await_gateways(&mut self, has_restart: bool, now: Instant) -> bool {
+        if !has_restart {
+            self.gateway_restart_since = None;
+            return false;
         }
-        let deadline = *self.restarts_since.get_or_insert(now) + RESTART_GRACE_PERIOD.get();
-        (now < deadline).then(|| Clearance::Restarts(survey.restarting.clone()))
+        now < *self.gateway_restart_since.get_or_insert(now) + RESTART_GRACE_PERIOD.get()
+    }
+
+    /// Returns whether to wait. In a large cloud some node may always be restarting.
+    fn await_restarts(&mut self, survey: &Survey, budget: Budget) -> bool {
+        // The batches keep at least as much time as the restarts took, even under a new leader.
+        let has_time = self.restart_time < budget.wait_limit().min(budget.time_left);
+        let must_wait = has_time && !survey.restarting.is_empty();
+        self.waited_at = must_wait.then_some(budget.time_left);
+        must_wait
     }
 }
 
@@ -157,7 +196,8 @@ fn find_obstacle(
 
     let destinations = read_destinations(cloud, batch).into_iter();
     let destinations = Vec::from_iter(destinations.filter_map(|id| cloud.node(id)));
-    if let Some(problem) = once(node).chain(&destinations).find_map(describe_unfit) {
+    let mut recipients = once(node).chain(&destinations);
+    if let Some(problem) = recipients.find_map(|node| describe_unfit(cloud, node)) {
         return Some(problem);
     }
     let mut hosts = hosts.iter().filter_map(|id| cloud.node(id));
@@ -166,9 +206,12 @@ fn find_obstacle(
 }
 
 /// Describes why a node must not get ports in a return. A restart is awaited instead.
-fn describe_unfit(node: &AssessedNode) -> Option<String> {
+fn describe_unfit(cloud: &impl Cloud, node: &AssessedNode) -> Option<String> {
     let health = &node.health;
-    if parking::is_fit(node) || health.is_restarting || health.is_new {
+    // `onFailure: Ignore` is the way out if a working uplink is taken for failed.
+    let has_uplinks =
+        !node.chassis.fails_over() || networks::find_possibly_lost(cloud, node).is_empty();
+    if (health.works() && has_uplinks) || health.is_restarting || health.is_new {
         return None;
     }
     let problem = node.format_cause(health.problem()?);

@@ -3,7 +3,7 @@
 //!
 //! [`placement::decide`] is the entry point for one node. It asks [`parking`] whether the node may
 //! host ports, [`plans`] and [`successors`] where they can go, [`port_move`] which priority changes
-//! are due, and [`gate`] whether they may be committed now.
+//! are due, and [`gate`] whether they may be committed now. A [`budget`] limits the whole move.
 //!
 //! One move, from the drain's point of view. Each step is one iteration of the node reconciler,
 //! which calls [`placement::decide`], copies the result with `Facts::add_placement`, and asks
@@ -20,9 +20,11 @@
 //! The way back takes the same steps in `Returning`, and ends with `Returned`.
 
 pub mod barrier;
+pub mod budget;
 pub mod cached_cloud;
 pub mod cloud;
 pub mod gate;
+pub mod networks;
 pub mod pace;
 pub mod parking;
 pub mod placement;

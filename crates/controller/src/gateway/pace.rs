@@ -2,7 +2,8 @@
 //!
 //! The old gateway releases a port before the new one has its flows, and each port of a transaction
 //! waits for the flows of all others. Ports therefore move in batches. The first has one port, and
-//! the size then adapts until a batch is claimed within [`TARGET_CLAIM_TIME`].
+//! the size then adapts until a batch is claimed within [`TARGET_CLAIM_TIME`]. The [`super::budget`]
+//! may require larger ones.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -58,8 +59,8 @@ pub struct Pacer {
     stopwatch: Option<Stopwatch>,
     /// [`Bindings::lowest_rows`] at the latest update.
     lowest_rows: usize,
-    /// A change of that number has been committed, and has yet to reach the Southbound database.
-    awaits_northd: bool,
+    /// When a change of that number was committed that has yet to reach the Southbound database.
+    sent_to_northd_at: Option<Instant>,
     progressed_at: Option<Instant>,
     /// Since when a port that was claimed has been unbound again, or not up.
     unsettled_since: Option<Instant>,
@@ -80,9 +81,10 @@ impl Pacer {
     ) -> Pace {
         self.record_claims(in_transit, bindings, now);
         if !self.unclaimed.is_empty() {
-            if self.awaits_northd {
+            if let Some(sent_at) = self.sent_to_northd_at {
                 // No gateway has seen the change yet, so none is to blame.
-                return Pace::Wait(CLAIM_TIMEOUT.get());
+                let until_outage = time_until(sent_at + CLAIM_TIMEOUT.get(), now);
+                return Pace::Wait(until_outage.unwrap_or(CLAIM_TIMEOUT.get()));
             }
             // A failover can exceed a batch, and ovn-controller claims all of its ports together.
             let batches = self.unclaimed.len().div_ceil(MAX_BATCH_PORTS) as u32;
@@ -112,13 +114,15 @@ impl Pacer {
         let is_released = !self.unclaimed.is_disjoint(&bindings.unbound);
         let has_arrived = is_released || self.lowest_rows != bindings.lowest_rows;
         self.lowest_rows = bindings.lowest_rows;
-        if self.awaits_northd && has_arrived {
+        if self.awaits_northd() && has_arrived {
             self.progressed_at = Some(now);
             if let Some(stopwatch) = &mut self.stopwatch {
                 stopwatch.started_at = now;
             }
         }
-        self.awaits_northd &= !has_arrived && !self.unclaimed.is_empty();
+        if has_arrived || self.unclaimed.is_empty() {
+            self.sent_to_northd_at = None;
+        }
 
         if let Some(stopwatch) = self.stopwatch.take_if(|_| self.unclaimed.is_empty()) {
             self.resize(stopwatch.ports, now - stopwatch.started_at);
@@ -140,7 +144,14 @@ impl Pacer {
 
     /// Whether the latest transaction has yet to arrive in the Southbound database.
     pub fn awaits_northd(&self) -> bool {
-        self.awaits_northd
+        self.sent_to_northd_at.is_some()
+    }
+
+    /// Returns how long ovn-northd has been away, if it is. A shorter wait than [`CLAIM_TIMEOUT`] is
+    /// its ordinary work.
+    pub fn northd_outage(&self, now: Instant) -> Option<Duration> {
+        let duration = now - self.sent_to_northd_at?;
+        (duration >= CLAIM_TIMEOUT.get()).then_some(duration)
     }
 
     /// Lets the timeouts count from the next update.
@@ -154,13 +165,14 @@ impl Pacer {
         self.progressed_at
     }
 
-    /// Returns the first steps that together fill a batch. A step is never split.
-    pub fn select<'a>(&self, steps: impl Iterator<Item = &'a Step>) -> Vec<Step> {
+    /// Returns the first steps that together fill a batch, whose size is at least `required`. A
+    /// step is never split.
+    pub fn select<'a>(&self, steps: impl Iterator<Item = &'a Step>, required: usize) -> Vec<Step> {
         let mut selected = Vec::new();
         let mut ports = 0;
         for step in steps {
             ports += step.ports.len();
-            if ports > self.size && !selected.is_empty() {
+            if ports > self.size.max(required) && !selected.is_empty() {
                 break;
             }
             selected.push(step.clone());
@@ -188,14 +200,14 @@ impl Pacer {
     pub fn restart(&mut self) {
         *self = Self {
             lowest_rows: self.lowest_rows,
-            awaits_northd: self.awaits_northd,
+            sent_to_northd_at: self.sent_to_northd_at,
             ..Self::default()
         };
     }
 
     /// Records that the committed transaction is going to change [`Bindings::lowest_rows`].
-    pub fn await_northd(&mut self) {
-        self.awaits_northd = true;
+    pub fn await_northd(&mut self, now: Instant) {
+        self.sent_to_northd_at.get_or_insert(now);
     }
 }
 

@@ -4,6 +4,7 @@
 //! parked until it has forwarded and followed for the hold-down time. That time doubles with each
 //! failure, so that a flapping node does not keep moving the ports.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -26,13 +27,28 @@ const DECAY_PERIOD: Duration = Duration::from_secs(600);
 
 /// Returns the failure for which a node must give up its ports at once, if any.
 ///
+/// `lost_networks` is the result of [`super::networks::find_lost`].
+///
 /// `find_displaced` returns the ports that the node lacks although it has the highest priority.
 /// They count only together with evidence from the node, so no other node can have it parked.
-pub fn find_outage(node: &AssessedNode, find_displaced: impl FnOnce() -> Hosts) -> Option<Outage> {
+pub fn find_outage(
+    node: &AssessedNode,
+    lost_networks: Option<BTreeSet<String>>,
+    find_displaced: impl FnOnce() -> Hosts,
+) -> Option<Outage> {
     let health = &node.health;
     if !node.chassis.fails_over() || !node.chassis_node.is_candidate() || health.is_new {
         return None;
     }
+
+    // Unknown neither starts a parking nor ends one.
+    let networks = match lost_networks {
+        Some(networks) => networks,
+        None if node.chassis_node.lifecycle().placement.is_failing() => {
+            health.failed_networks.clone()
+        }
+        None => BTreeSet::new(),
+    };
 
     let may_have_lost_bfd = !health.forwards.is_yes() || health.ovs != DaemonState::Ready;
     let may_not_claim = !health.forwards.is_yes() || health.lasting_cause().is_some();
@@ -46,11 +62,14 @@ pub fn find_outage(node: &AssessedNode, find_displaced: impl FnOnce() -> Hosts) 
     // A port may remain bound to a dead node, if OVN has chosen a gateway that does not claim it.
     let has_moved = displaced.values().any(Option::is_some);
     let is_total = health.forwards.is_no() || (has_moved && !health.forwards.is_yes());
-    let has_failed = is_total || !displaced.is_empty() || !health.failed_networks.is_empty();
-    let has_lost_network = health.is_current() && !health.failed_networks.is_empty();
+    let has_failed = is_total || !displaced.is_empty() || !networks.is_empty();
+    let has_lost_network = health.is_current() && !networks.is_empty();
+    let mut uplinks = networks.clone();
+    uplinks.retain(|network| node.chassis_node.failed_networks().contains(network));
     has_failed.then(|| Outage {
         is_total,
-        networks: health.failed_networks.clone(),
+        networks,
+        uplinks,
         is_certain: health.forwards.is_no() || (has_lost_network && displaced.is_empty()),
         displaced,
     })
@@ -72,11 +91,9 @@ pub fn find_request(node: &AssessedNode) -> Option<ParkingCause> {
     }
 }
 
-/// Whether the node may have its ports back, as far as its health goes.
+/// Whether the node works, and the latest decision found no failure for which it is parked.
 pub fn is_fit(node: &AssessedNode) -> bool {
-    // `onFailure: Ignore` is the way out if a working uplink is taken for failed.
-    let has_uplinks = node.health.failed_networks.is_empty() || !node.chassis.fails_over();
-    node.health.works() && has_uplinks
+    node.health.works() && !node.chassis_node.lifecycle().placement.is_failing()
 }
 
 /// The input of [`decide`] that the node's objects do not hold.
@@ -98,10 +115,9 @@ pub fn decide(
         return (None, None);
     }
     let stored = &node.chassis_node.lifecycle().placement;
-    let is_fit = is_fit(node) && !findings.has_outage;
+    let is_fit = node.health.works() && !findings.has_outage;
 
-    let was_failing = stored.hold_down.as_ref().is_some_and(HoldDown::is_failing);
-    let is_failing = findings.has_outage || (was_failing && !is_fit);
+    let is_failing = findings.has_outage || (stored.is_failing() && !is_fit);
     let hold_down = update_hold_down(stored.hold_down.as_ref(), is_failing, now);
 
     let cause = match find_request(node) {

@@ -13,8 +13,9 @@ use ovn_chassis_api::{
 use ovn_chassis_runtime::k8s::nodes::is_annotated;
 use ovn_chassis_runtime::ops::PolicyTimer;
 
+use super::budget::{self, Budget, Clock};
 use super::cloud::{AssessedNode, Cloud};
-use super::gate::{Clearance, Gate};
+use super::gate::Clearance;
 use super::pace::{CLAIM_TIMEOUT, time_until};
 use super::parking::{self, Findings};
 use super::plans::{self, PlanError, Source};
@@ -63,6 +64,8 @@ pub struct Placement {
     pub progress: Progress,
     /// Whether the transaction in `progress` may be committed.
     pub clearance: Clearance,
+    /// The budget has run out, so a batch has all ports that are left.
+    pub is_overdue: bool,
     /// The chassis whose agents have to be asked to pass a barrier.
     pub unasked: BTreeSet<SystemId>,
     /// The number of ports that have moved.
@@ -124,6 +127,7 @@ pub fn decide(
             parking,
             hold_down,
             port_move: None,
+            move_budget: None,
             failed_successors: source.failures.clone(),
         },
         has_outage: findings.has_outage,
@@ -133,6 +137,7 @@ pub fn decide(
     check_probes(cloud, node, &mut placement, state);
     schedule_parking(node, &mut placement, now.wall);
 
+    let stored_budget = stored.move_budget.as_ref();
     let mut mover = Mover {
         cloud,
         node,
@@ -140,9 +145,18 @@ pub fn decide(
         source,
         is_lost,
         port_move: &mut state.port_move,
+        budget: Budget::read(stored_budget, cloud.move_budget(), now.wall),
         now: now.monotonic,
     };
-    let Err(error) = mover.advance(&mut placement) else {
+    let result = mover.advance(&mut placement);
+    let clock = mover.read_clock(&placement, result.is_ok());
+    placement.status.move_budget =
+        budget::update(stored_budget, clock, cloud.move_budget(), now.wall);
+    if clock == Clock::Stopped {
+        state.port_move.end_budget();
+    }
+
+    let Err(error) = result else {
         state.unplanned_since = None;
         return placement;
     };
@@ -223,6 +237,7 @@ struct Mover<'a, C> {
     source: Source<'a, C>,
     is_lost: bool,
     port_move: &'a mut PortMove,
+    budget: Budget,
     now: Instant,
 }
 
@@ -232,6 +247,8 @@ impl<C: Cloud> Mover<'_, C> {
             return Ok(());
         };
         placement.moved_ports = self.count_moved_ports(direction);
+        placement.is_overdue = self.budget.time_left.is_zero();
+        self.port_move.record_budget(self.budget);
 
         let bindings = plans::read_bindings(self.cloud, self.id);
         placement.progress = match direction {
@@ -331,13 +348,13 @@ impl<C: Cloud> Mover<'_, C> {
             let is_running = (progress.is_in_transit || is_finishing) && !has_failed;
             placement.status.port_move = is_running.then_some(MoveState::Running);
             if !is_running {
-                self.port_move.gate = Gate::default();
+                self.port_move.gate.interrupt();
             }
             return;
         };
 
         let gate = &mut self.port_move.gate;
-        placement.clearance = gate.check(self.cloud, self.node, batch, self.now);
+        placement.clearance = gate.check(self.cloud, self.node, batch, self.budget, self.now);
         if let Clearance::Ask(ids) = &placement.clearance {
             placement.unasked.extend(ids.iter().cloned());
         }
@@ -349,6 +366,29 @@ impl<C: Cloud> Mover<'_, C> {
         };
         placement.status.port_move = Some(state);
         placement.requeue(delay);
+    }
+
+    /// Returns whether the move uses its budget. `is_planned` tells that the databases were read.
+    fn read_clock(&self, placement: &Placement, is_planned: bool) -> Clock {
+        let chassis_node = &self.node.chassis_node;
+        let must_leave = placement.status.parking.is_some() || !chassis_node.keeps_rows();
+        let turns_around = must_leave && chassis_node.phase() == NodePhase::Returning;
+        let is_complete = is_planned && placement.progress.remaining.is_empty();
+        if is_complete || turns_around || chassis_node.lifecycle().failure.is_some() {
+            return Clock::Stopped;
+        }
+        if let Some(duration) = self.port_move.northd_outage(self.now) {
+            return Clock::Paused(duration);
+        }
+
+        // A successor that computes the flows of the last batch may look as if it restarts.
+        let busy = placement.departure.iter().flat_map(|plan| &plan.busy);
+        let mut busy = busy.filter_map(|id| self.cloud.node(id));
+        let is_running = placement.status.port_move == Some(MoveState::Running);
+        match is_running || busy.any(|successor| successor.health.is_restarting) {
+            true => Clock::Running,
+            false => Clock::Paused(Duration::ZERO),
+        }
     }
 
     /// Adds the chassis that should have claimed ports by now to the failed successors.

@@ -10,14 +10,15 @@ use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::lists::{MAX_QUOTE_BYTES, format_name_list, truncate_text};
 use ovn_chassis_api::names::PARK_ANNOTATION;
 use ovn_chassis_api::{
-    FailedSuccessor, GatewayPorts, HoldDown, MoveState, NodePhase, ParkingCause, ProbeFailure,
-    Role, UpdateStep,
+    FailedSuccessor, GatewayPorts, MoveState, NodePhase, ParkingCause, ProbeFailure, Role,
+    UpdateStep,
 };
 use ovn_chassis_ovn::indexed::NotSynced;
 use ovn_chassis_ovn::northbound::GatewayView;
 use ovn_chassis_runtime::k8s::nodes::{is_annotated, is_cordoned};
 
 use super::cloud::{AssessedNode, Cloud};
+use super::networks;
 use super::pace::Bindings;
 use super::parking;
 use super::successors::{
@@ -68,7 +69,8 @@ impl<'a, C: Cloud> Source<'a, C> {
         let stored = &chassis_node.lifecycle().placement;
         let is_moving = stored.port_move.is_some() || !stored.failed_successors.is_empty();
         let is_at_rest = chassis_node.phase() == NodePhase::Parked && !is_moving;
-        let is_failing = stored.hold_down.as_ref().is_some_and(HoldDown::is_failing);
+        let is_failing = stored.is_failing();
+        let lost_networks = networks::find_lost(cloud, node);
 
         let mut probe_failures = stored.probe_failures.clone();
         probe_failures.retain(|ProbeFailure { network, .. }| {
@@ -79,7 +81,7 @@ impl<'a, C: Cloud> Source<'a, C> {
             cloud,
             id,
             now,
-            outage: parking::find_outage(node, || read_displaced(cloud, id)),
+            outage: parking::find_outage(node, lost_networks, || read_displaced(cloud, id)),
             failures: undo::current_failures(cloud, node),
             probe_failures,
             keeps_rows: chassis_node.keeps_rows(),
@@ -200,9 +202,11 @@ impl<'a, C: Cloud> Source<'a, C> {
             // drain goes before a parking, and of two drains the one with the smaller system-id.
             let must_yield = !is_parking && (node.chassis_node.keeps_rows() || self.id < id);
             let format = |cause| truncate_text(&node.format_cause(cause), MAX_QUOTE_BYTES);
-            peer.availability = availability(&node, must_yield, self.now);
+            peer.failed_networks = networks::find_possibly_lost(self.cloud, &node);
+            let has_lost_network = !peer.failed_networks.is_empty();
+            peer.availability = availability(&node, has_lost_network, must_yield, self.now);
             peer.problem = node.health.problem().map(format);
-            peer.failed_networks = node.health.failed_networks.clone();
+            peer.is_in_hold_down = !has_lost_network && is_resting(&node, self.now);
 
             // Nor may they send a port back and forth between their failed successors.
             let placement = &node.chassis_node.lifecycle().placement;
@@ -286,7 +290,12 @@ pub struct HostedPorts {
 
 /// Returns whether a node can take gateway ports now. With `must_yield`, it has to take them even
 /// while it is moving its own.
-fn availability(node: &AssessedNode, must_yield: bool, now: Timestamp) -> Availability {
+fn availability(
+    node: &AssessedNode,
+    has_lost_network: bool,
+    must_yield: bool,
+    now: Timestamp,
+) -> Availability {
     let health = &node.health;
     if health.is_restarting && !health.forwards.is_no() {
         return Availability::Restarting;
@@ -319,6 +328,7 @@ fn availability(node: &AssessedNode, must_yield: bool, now: Timestamp) -> Availa
         // If another client recreates its rows, they are removed again.
         NodePhase::Evacuated => Availability::LastResort,
         phase if phase.forbids_gateway_flag() => Availability::Busy,
+        _ if has_lost_network && node.chassis.fails_over() => Availability::LastResort,
         _ if is_updating.is_some() || is_out_of_service(node) => Availability::LastResort,
         NodePhase::Returning if placement.port_move == Some(MoveState::Blocked) => {
             Availability::Available
@@ -331,12 +341,17 @@ fn availability(node: &AssessedNode, must_yield: bool, now: Timestamp) -> Availa
 /// Whether the node is parked or cordoned, and nobody can tell when that ends.
 fn is_out_of_service(node: &AssessedNode) -> bool {
     let is_requested = |node: &_| is_cordoned(node) || is_annotated(node, PARK_ANNOTATION);
-    let has_lost_uplink = node.chassis.fails_over() && !node.health.failed_networks.is_empty();
     let cause = node.chassis_node.parking_cause();
 
-    node.node.as_deref().is_some_and(is_requested)
-        || has_lost_uplink
-        || cause == Some(ParkingCause::FailedReturn)
+    node.node.as_deref().is_some_and(is_requested) || cause == Some(ParkingCause::FailedReturn)
+}
+
+/// Whether the node has failed recently, and its hold-down time is running or about to start.
+fn is_resting(node: &AssessedNode, now: Timestamp) -> bool {
+    let placement = &node.chassis_node.lifecycle().placement;
+    let mut parking = placement.parking.iter();
+    let will_rest = node.health.works() || node.health.is_restarting;
+    placement.hold_down.is_some() && will_rest && parking.any(|parking| !parking.has_rested(now))
 }
 
 /// Returns whether a plan depends on the physical network of each port. These take a query, which

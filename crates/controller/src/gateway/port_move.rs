@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use ovn_chassis_api::{NodePhase, Role};
 use ovn_chassis_ovn::northbound::Step;
 
+use super::budget::{Budget, Schedule};
 use super::gate::Gate;
 use super::pace::{Bindings, Pace, Pacer, time_until};
 use super::successors::{FailoverPlan, ReturnPlan};
@@ -118,6 +119,7 @@ pub struct PortMove {
     direction: Direction,
     ports: BTreeSet<String>,
     pacer: Pacer,
+    schedule: Schedule,
     pub gate: Gate,
     /// Since when no port that has to move away has been bound to the node.
     vacated_since: Option<Instant>,
@@ -140,6 +142,11 @@ impl PortMove {
         self.pacer.awaits_northd()
     }
 
+    /// See [`Pacer::northd_outage`].
+    pub fn northd_outage(&self, now: Instant) -> Option<Duration> {
+        self.pacer.northd_outage(now)
+    }
+
     /// Records that the ports cannot be observed, which is not the fault of a successor.
     pub fn restart_timeouts(&mut self) {
         self.pacer.restart_timeouts();
@@ -149,8 +156,21 @@ impl PortMove {
     /// where they went.
     pub fn suspend(&mut self) {
         self.pacer = Pacer::default();
-        self.gate = Gate::default();
         self.vacated_since = None;
+        self.end_budget();
+    }
+
+    /// Records what is left of the budget. Call it before each update.
+    pub fn record_budget(&mut self, budget: Budget) {
+        self.schedule.set_time_left(budget.time_left);
+        // These waits have a total limit, so later batches will not repeat them.
+        self.schedule.exclude(self.gate.charge_restarts(budget));
+    }
+
+    /// Forgets what the budget was spent on. Ports that move later get a new one.
+    pub fn end_budget(&mut self) {
+        self.schedule = Schedule::default();
+        self.gate = Gate::default();
     }
 
     /// Discards the move.
@@ -273,9 +293,11 @@ impl PortMove {
                 progress.transaction = Transaction::at_once(direction, steps);
             }
             Pace::Ready => {
+                let remaining = moving.clone().map(|step| step.ports.len()).sum();
+                let required = self.schedule.required_size(remaining);
                 progress.transaction = Some(Transaction {
                     direction,
-                    steps: self.pacer.select(moving),
+                    steps: self.pacer.select(moving, required),
                     is_batch: true,
                 });
             }
@@ -290,11 +312,12 @@ impl PortMove {
         self.ports.extend(ports.iter().cloned());
         if transaction.is_batch {
             self.pacer.start(ports, now);
+            self.schedule.record_batch();
         } else {
             self.pacer.restart();
         }
         if transaction.changes_lowest_rows() {
-            self.pacer.await_northd();
+            self.pacer.await_northd(now);
         }
     }
 }

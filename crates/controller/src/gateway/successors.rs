@@ -44,6 +44,8 @@ pub struct Peer {
     pub networks: BTreeSet<String>,
     /// Those on which it does not forward.
     pub failed_networks: BTreeSet<String>,
+    /// It has failed recently, and has yet to work for its hold-down time.
+    pub is_in_hold_down: bool,
     /// What is wrong with it, as `NODE: CAUSE`.
     pub problem: Option<String>,
 }
@@ -57,6 +59,8 @@ pub struct Outage {
     /// It cuts off all ports, not only those on `networks` and the `displaced` ones.
     pub is_total: bool,
     pub networks: BTreeSet<String>,
+    /// The `networks` whose uplink has failed. On the others, only a probe has.
+    pub uplinks: BTreeSet<String>,
     /// Its own report proves that it does not forward. Only then is a doubtful successor better.
     pub is_certain: bool,
     /// The ports that OVN has moved already, or that the chassis does not claim.
@@ -64,8 +68,8 @@ pub struct Outage {
 }
 
 impl Outage {
-    fn affects(&self, port: &str, network: Option<&String>) -> bool {
-        self.is_total || self.displaced.contains_key(port) || is_cut_off(network, &self.networks)
+    fn affects_without_probes(&self, port: &str, network: Option<&String>) -> bool {
+        self.is_total || self.displaced.contains_key(port) || is_cut_off(network, &self.uplinks)
     }
 }
 
@@ -163,6 +167,7 @@ pub fn plan_failover<'a>(
         missing_networks: find_missing_networks(northbound, &network_of, peers),
         failed_rows: BTreeSet::new(),
         urgent_rows: BTreeSet::new(),
+        proven_rows: BTreeSet::new(),
         host_rows: BTreeSet::new(),
         bypassed_rows: BTreeSet::new(),
         best_availability: BTreeMap::new(),
@@ -290,6 +295,8 @@ struct Planner<'a> {
     failed_rows: BTreeSet<Uuid>,
     /// The rows of all candidates for the ports that are cut off.
     urgent_rows: BTreeSet<Uuid>,
+    /// Those `urgent_rows` for which more than a probe shows that.
+    proven_rows: BTreeSet<Uuid>,
     /// The rows of the candidates to which OVN has moved a port already.
     host_rows: BTreeSet<Uuid>,
     /// The rows of the candidates whose port has been sent to another one.
@@ -301,10 +308,10 @@ struct Planner<'a> {
 
 impl Planner<'_> {
     fn add_failures(&mut self, port: &GatewayPort, network: Option<&String>) {
-        let mut outage = self.cause.outage.iter();
-        let is_urgent = outage.any(|own| own.affects(&port.name, network))
-            || self.cause.unclaimed.contains(&port.name);
         let outage = self.cause.outage.as_ref();
+        let is_proven = outage.is_some_and(|own| own.affects_without_probes(&port.name, network))
+            || self.cause.unclaimed.contains(&port.name);
+        let is_urgent = is_proven || outage.is_some_and(|own| is_cut_off(network, &own.networks));
         let host = outage.and_then(|own| own.displaced.get(&port.name)?.as_ref());
         let is_redirected = is_urgent && is_lowered(port, self.chassis);
         let destination = self.destination(port);
@@ -316,6 +323,9 @@ impl Planner<'_> {
             }
             if is_urgent {
                 self.urgent_rows.insert(candidate.row);
+            }
+            if is_proven {
+                self.proven_rows.insert(candidate.row);
             }
             if host == Some(&candidate.chassis) {
                 self.host_rows.insert(candidate.row);
@@ -330,7 +340,7 @@ impl Planner<'_> {
         let candidates = port.successors(self.chassis);
         let mut successors = candidates.clone();
         successors.retain(|candidate| self.can_take(candidate));
-        successors.sort_by_key(|candidate| self.availability(candidate));
+        successors.sort_by_key(|c| (self.awaits_hold_down(port, c), self.availability(c)));
         let Some(best) = successors.first().map(|first| self.availability(first)) else {
             self.add_stranded_port(port, &candidates);
             return;
@@ -455,6 +465,16 @@ impl Planner<'_> {
             && outage.all(|own| own.is_certain)
     }
 
+    /// Returns whether a port that is cut off must wait for the end of a candidate's hold-down. A
+    /// flood or an ARP policer takes the probe's answers from whichever gateway has the ports.
+    fn awaits_hold_down(&self, port: &GatewayPort, candidate: &Candidate) -> bool {
+        let peer = self.peers.get(&candidate.chassis);
+        peer.is_some_and(|peer| peer.is_in_hold_down)
+            && self.bound.contains(&port.name)
+            && self.urgent_rows.contains(&candidate.row)
+            && !self.proven_rows.contains(&candidate.row)
+    }
+
     /// Returns the row of the candidate that the port has been sent to already, if any.
     fn destination(&self, port: &GatewayPort) -> Option<Uuid> {
         if !is_lowered(port, self.chassis) {
@@ -479,6 +499,7 @@ impl Planner<'_> {
             {
                 true
             }
+            _ if self.awaits_hold_down(port, candidate) => false,
             Availability::Available => true,
             Availability::LastResort | Availability::Overdue | Availability::Unknown => is_best,
             Availability::Busy => is_best && self.urgent_rows.contains(&candidate.row),

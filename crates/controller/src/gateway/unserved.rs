@@ -9,6 +9,7 @@ use ovn_chassis_api::{UnservedPort, UnservedPorts};
 use ovn_chassis_ovn::indexed::NotSynced;
 
 use super::cloud::{AssessedNode, Cloud};
+use super::networks;
 use super::pace::CLAIM_TIMEOUT;
 use super::successors::is_cut_off;
 
@@ -77,7 +78,8 @@ fn find_ports(
 
     for (id, node) in nodes {
         let health = &node.health;
-        if !health.forwards.is_no() && health.failed_networks.is_empty() {
+        let lost = networks::find_possibly_lost(cloud, node);
+        if !health.forwards.is_no() && lost.is_empty() {
             continue;
         }
         let bound = cloud.southbound(|index| index.ports_on(id))?;
@@ -85,8 +87,8 @@ fn find_ports(
         let networks = cloud.networks().unwrap_or_default();
 
         for port in view.ports.iter().filter(|port| bound.contains(&port.name)) {
-            let network = networks.get(port, &health.failed_networks);
-            if health.forwards.is_no() || is_cut_off(network, &health.failed_networks) {
+            let network = networks.get(port, &lost);
+            if health.forwards.is_no() || is_cut_off(network, &lost) {
                 ports.push(UnservedPort {
                     name: port.name.clone(),
                     node: Some(node.name().to_owned()),

@@ -14,7 +14,7 @@ use ovn_chassis_controller::drain::roles::PortLookup;
 use ovn_chassis_controller::gateway::successors::FailoverPlan;
 
 use super::goal::{Goal, PerChange};
-use super::node::RolloutNode;
+use super::node::{RolloutNode, can_host_ports};
 use super::results::Tally;
 use super::update;
 
@@ -113,7 +113,7 @@ impl<'a> Budget<'a> {
             BTreeSet::from_iter(gateways.filter_map(|node| node.id.as_ref()))
         };
         let mut unavailable = system_ids(|node| node.is_busy || node.slot().is_some());
-        let mut healthy = system_ids(|node| node.is_gateway() && node.is_healthy());
+        let mut healthy = system_ids(|node| node.is_gateway() && can_host_ports(&node.assessed));
         for neighbor in goal.inputs.neighbors {
             if neighbor.has_slot {
                 unavailable.insert(&neighbor.id);

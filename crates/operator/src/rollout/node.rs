@@ -10,6 +10,7 @@ use ovn_chassis_api::{
 };
 use ovn_chassis_controller::gateway::cloud::AssessedNode;
 use ovn_chassis_controller::gateway::gate::Survey;
+use ovn_chassis_controller::gateway::parking;
 use ovn_chassis_controller::health::{DaemonState, is_daemon};
 use ovn_chassis_runtime::k8s::{nodes, pods};
 
@@ -319,8 +320,13 @@ impl Neighbor {
         let id = spec.system_id.as_ref()?;
         node.chassis_node.is_candidate().then(|| Self {
             id: SystemId::new(id),
-            is_healthy: node.health.is_healthy(),
+            is_healthy: can_host_ports(node),
             has_slot: spec.rollout_slot.is_some(),
         })
     }
+}
+
+/// Whether a gateway is healthy, apart from failed networks for which it is not parked.
+pub fn can_host_ports(node: &AssessedNode) -> bool {
+    node.health.is_healthy() || parking::is_fit(node)
 }

@@ -10,6 +10,8 @@ use ovn_chassis_ovsdb::{Datum, Row, Uuid};
 use super::world::{GATEWAYS, system_id};
 
 pub const NETWORK: &str = "physnet1";
+/// All gateways map it, and no port uses it.
+pub const UNUSED_NETWORK: &str = "physnet2";
 
 /// The gateways of each port, in order of priority.
 const PORTS: [&[usize]; 10] = [
@@ -53,13 +55,20 @@ fn row_number(port: usize, gateway: usize) -> u128 {
 
 impl Default for Databases {
     fn default() -> Self {
+        Self::new(&PORTS)
+    }
+}
+
+impl Databases {
+    /// `ports` has the gateways of each port, in order of priority.
+    pub fn new(ports: &[&[usize]]) -> Self {
         let mut databases = Self {
             ports: Vec::new(),
             northbound: Database::default(),
             southbound: Database::default(),
         };
         for gateway in 0..GATEWAYS {
-            let mappings = [("ovn-bridge-mappings", "physnet1:br-ex")];
+            let mappings = [("ovn-bridge-mappings", "physnet1:br-ex,physnet2:br-2")];
             let row = Row::new()
                 .with("name", system_id(gateway).as_str())
                 .with("hostname", "")
@@ -70,7 +79,7 @@ impl Default for Databases {
                 .put("Chassis", gateway as u128, Some(row));
         }
 
-        for (number, gateways) in PORTS.into_iter().enumerate() {
+        for (number, gateways) in ports.iter().enumerate() {
             let rows = gateways.iter().zip((1..=5).rev());
             let rows = rows.map(|(&gateway, priority)| {
                 let row = Candidate {
@@ -92,9 +101,7 @@ impl Default for Databases {
         }
         databases
     }
-}
 
-impl Databases {
     pub fn bind(&mut self, number: usize, host: Option<usize>) {
         let port = &mut self.ports[number];
         port.host = host;

@@ -10,6 +10,7 @@ use ovn_chassis_controller::gateway::transaction::Transaction;
 use ovn_chassis_ovn::northbound::priority::MIN_PRIORITY;
 
 use super::database::NETWORK;
+use super::leader::BUDGET_SECONDS;
 use super::world::{Fault, GATEWAYS, MAX_LAG, Machine, World, system_id};
 
 /// How long a change may go unnoticed: two gateways pass their barriers one after the other.
@@ -19,8 +20,8 @@ const SILENCE_SECONDS: i64 = 70;
 /// How long a port may be down although it has a working candidate. Each of its four other
 /// candidates may be given 20 seconds to claim it.
 const OUTAGE_SECONDS: i64 = 100;
-/// How long restarts may delay a batch.
-const RESTART_WAIT_SECONDS: i64 = 90;
+/// How long restarts may delay a move in total.
+const RESTART_WAIT_SECONDS: i64 = BUDGET_SECONDS / 3;
 
 #[derive(Default)]
 pub struct Monitor {
@@ -30,8 +31,8 @@ pub struct Monitor {
     in_transit: BTreeMap<usize, (usize, i64)>,
     /// Since when each port has been down without an excuse.
     down_since: BTreeMap<usize, i64>,
-    /// The last second in which no node could be taken for restarting.
-    calm_at: i64,
+    /// For how many seconds of each gateway's current move some node could be taken for restarting.
+    unsettled_seconds: [i64; GATEWAYS],
 }
 
 impl Monitor {
@@ -51,7 +52,7 @@ impl Monitor {
         let kind = (transaction.direction, transaction.is_batch());
         world.log(format_args!("node {source} commits {kind:?} {names:?}"));
         if transaction.is_batch() {
-            self.check_no_handover(world)?;
+            self.check_no_handover(world, source)?;
         }
 
         for port in ports {
@@ -80,8 +81,8 @@ impl Monitor {
         Ok(())
     }
 
-    fn check_no_handover(&self, world: &World) -> Result<(), String> {
-        if world.second - self.calm_at >= RESTART_WAIT_SECONDS {
+    fn check_no_handover(&self, world: &World, source: usize) -> Result<(), String> {
+        if self.unsettled_seconds[source] >= RESTART_WAIT_SECONDS {
             return Ok(());
         }
         let index = world.machines.iter().position(|machine| {
@@ -124,8 +125,12 @@ impl Monitor {
                 || machine.has(&[Fault::Hung, Fault::Power, Fault::Silent])
                 || world.second - machine.changed_at <= MAX_LAG
         };
-        if !world.machines.iter().any(is_unsettled) {
-            self.calm_at = world.second;
+        let has_restart = world.machines.iter().any(is_unsettled);
+        for (seconds, machine) in self.unsettled_seconds.iter_mut().zip(&world.machines) {
+            match machine.chassis_node.lifecycle().placement.move_budget {
+                Some(_) => *seconds += i64::from(has_restart),
+                None => *seconds = 0,
+            }
         }
         let ports = &world.databases.ports;
         self.in_transit.retain(|port, (target, second)| {
@@ -155,7 +160,7 @@ impl Monitor {
         let Some(choice) = world.choice(port) else {
             return false;
         };
-        if is_tied_behind_dead_host(world, port, choice) {
+        if is_tied_behind_dead_host(world, port, choice) || awaits_hold_down(world, port, choice) {
             return false;
         }
 
@@ -175,6 +180,20 @@ impl Monitor {
 
         (!machine.forwards() && machine.can_report() && !is_hidden) || (is_chosen && is_unclaimed)
     }
+}
+
+/// A fault that only the probe shows may follow the port, and waits for a successor's hold-down.
+fn awaits_hold_down(world: &World, port: usize, choice: usize) -> bool {
+    let host = &world.machines[choice];
+    let rows = world.databases.ports[port].rows.iter();
+    let candidates = rows.map(|(node, _)| &world.machines[*node]);
+    let mut working = candidates.filter(|machine| is_working(machine));
+    host.has(&[Fault::Switch])
+        && !host.has(&[Fault::Uplink, Fault::NoFlows])
+        && working.all(|machine| {
+            let mut parking = machine.chassis_node.lifecycle().placement.parking.iter();
+            parking.any(|parking| !parking.has_rested(world.now()))
+        })
 }
 
 /// A known limit: OVN chooses among parked gateways by name (`controller/ha-chassis.c`). If its

@@ -28,6 +28,7 @@ use crate::rollout::node::RolloutNode;
 use crate::rollout::update::PodAction;
 use crate::rollout::{self, templates};
 
+pub const BUDGET_SECONDS: i64 = 240;
 const RESYNC_SECONDS: i64 = 10;
 /// More writes within one second mean that the reconcilers do not converge.
 const MAX_ROUNDS: usize = 100;
@@ -89,6 +90,10 @@ impl Cloud for View<'_> {
             routed: routed.collect(),
             ..PhysicalNetworks::default()
         }))
+    }
+
+    fn move_budget(&self) -> Duration {
+        Duration::from_secs(BUDGET_SECONDS.unsigned_abs())
     }
 
     fn display_name(&self, id: &SystemId) -> String {

@@ -37,6 +37,8 @@ enum Event {
     Lag(usize, i64),
     /// The upstream router answers no probe for this many seconds.
     RouterDown(i64),
+    /// For this many seconds, a flood follows the first port from gateway to gateway.
+    Flood(i64),
     Ask(usize, Request),
     Rollout,
     NewLeader,
@@ -54,6 +56,7 @@ fn any_event() -> impl Strategy<Value = Event> {
         2 => (0..NODES).prop_map(Event::Restart),
         1 => (node(), 0..=world::MAX_LAG).prop_map(|(node, lag)| Event::Lag(node, lag)),
         1 => duration().prop_map(Event::RouterDown),
+        1 => duration().prop_map(Event::Flood),
         1 => Just(Event::Rollout),
         1 => Just(Event::NewLeader),
     ]
@@ -85,6 +88,7 @@ impl Simulation {
             Event::Restart(node) => world.restart(node),
             Event::Lag(node, seconds) => world.machines[node].lag = seconds,
             Event::RouterDown(seconds) => world.router_up_at = world.second + seconds,
+            Event::Flood(seconds) => world.flood_ends_at = world.second + seconds,
             Event::Ask(node, request) => world.ask(node, request),
             Event::Rollout => world.start_rollout(),
             Event::NewLeader => self.leader = Leader::starting_at(world.second + 5),

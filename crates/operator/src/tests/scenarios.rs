@@ -5,6 +5,8 @@ use std::sync::Arc;
 use ovn_chassis_api::{NodePhase, ParkingCause};
 use rstest::rstest;
 
+use super::database::Databases;
+use super::leader::BUDGET_SECONDS;
 use super::world::{Fault, GATEWAYS, NODES, Request};
 use super::{Event, Simulation};
 
@@ -23,6 +25,19 @@ impl Simulation {
 
     fn phase(&self, node: usize) -> NodePhase {
         self.world.machines[node].chassis_node.phase()
+    }
+
+    fn count_ports(&self, node: usize) -> usize {
+        let ports = self.world.databases.ports.iter();
+        ports.filter(|port| port.host == Some(node)).count()
+    }
+
+    /// Node 0 has 100 ports, and their successor needs 45 seconds to become idle for each batch.
+    fn with_slow_successor() -> Self {
+        let mut simulation = Self::default();
+        simulation.world.databases = Databases::new(&[&[0, 1][..]; 100]);
+        simulation.apply(&Event::Lag(1, 45));
+        simulation
     }
 
     /// A cloud with the default `spec.drain`, in which a cordon moves no ports.
@@ -116,16 +131,12 @@ fn parked_gateway_can_be_drained() {
 #[test]
 fn return_stops_if_the_node_fails() {
     let mut simulation = Simulation::default();
-    let count_ports = |simulation: &Simulation| {
-        let ports = simulation.world.databases.ports.iter();
-        ports.filter(|port| port.host == Some(0)).count()
-    };
     simulation.apply(&Event::Ask(0, Request::Park));
     simulation.wait(30);
 
     simulation.apply(&Event::Ask(0, Request::Release));
     for _ in 0..60 {
-        if count_ports(&simulation) == 0 {
+        if simulation.count_ports(0) == 0 {
             simulation.wait(1);
         }
     }
@@ -134,7 +145,7 @@ fn return_stops_if_the_node_fails() {
     simulation.apply(&Event::Fail(0, Fault::Uplink, FOREVER));
     simulation.wait(5);
     assert_eq!(simulation.phase(0), NodePhase::Parked);
-    assert_eq!(count_ports(&simulation), 0);
+    assert_eq!(simulation.count_ports(0), 0);
     for port in &simulation.world.databases.ports {
         assert_ne!(port.choose(|_| true), Some(0), "{}", port.name);
     }
@@ -171,6 +182,144 @@ fn continuous_restarts_delay_a_move_once() {
     }
 
     assert_eq!(simulation.phase(0), NodePhase::Parked);
+}
+
+#[test]
+fn slow_moves_end_within_their_budgets() {
+    let mut simulation = Simulation::with_slow_successor();
+    for (request, target) in [
+        (Request::Park, 1),
+        (Request::Release, 0),
+        (Request::RemoveLabel, 1),
+    ] {
+        simulation.apply(&Event::Ask(0, request));
+        simulation.wait(BUDGET_SECONDS / 2);
+        assert!(simulation.count_ports(target) < 50, "{request:?}");
+        simulation.wait(BUDGET_SECONDS / 2);
+        assert_eq!(simulation.count_ports(target), 100, "{request:?}");
+    }
+}
+
+#[test]
+fn new_leaders_continue_the_budget() {
+    let mut simulation = Simulation::with_slow_successor();
+    simulation.apply(&Event::Ask(0, Request::Park));
+    for _ in 0..3 {
+        simulation.wait(BUDGET_SECONDS / 4);
+        simulation.apply(&Event::NewLeader);
+    }
+    simulation.wait(BUDGET_SECONDS / 4 + 5);
+    assert_eq!(simulation.count_ports(1), 100);
+}
+
+#[test]
+fn blocked_move_keeps_its_budget() {
+    let mut simulation = Simulation::with_slow_successor();
+    simulation.apply(&Event::Ask(0, Request::Park));
+    simulation.wait(50);
+    simulation.apply(&Event::Fail(GATEWAYS, Fault::Paused, BUDGET_SECONDS));
+    simulation.wait(BUDGET_SECONDS + 10);
+    assert_eq!(simulation.count_ports(1), 1);
+
+    simulation.wait(BUDGET_SECONDS - 50);
+    assert_eq!(simulation.count_ports(1), 100);
+}
+
+#[test]
+fn return_that_turns_around_gets_a_new_budget() {
+    let mut simulation = Simulation::with_slow_successor();
+    simulation.apply(&Event::Ask(0, Request::Park));
+    simulation.wait(BUDGET_SECONDS);
+    simulation.apply(&Event::Ask(0, Request::Release));
+    simulation.wait(150);
+    assert_eq!(simulation.phase(0), NodePhase::Returning);
+
+    simulation.apply(&Event::Ask(0, Request::Park));
+    simulation.wait(100);
+    assert_ne!(simulation.count_ports(0), 0);
+}
+
+#[test]
+fn end_of_the_budget_takes_no_ports_from_a_hung_gateway() {
+    let mut simulation = Simulation::with_slow_successor();
+    simulation.apply(&Event::Ask(0, Request::Park));
+    simulation.wait(170);
+    let ports = simulation.count_ports(0);
+    assert_ne!(ports, 0);
+
+    simulation.apply(&Event::Fail(0, Fault::Hung, FOREVER));
+    simulation.wait(BUDGET_SECONDS);
+    assert_eq!(simulation.count_ports(0), ports);
+}
+
+/// Each restart begins before the successor has passed its barrier.
+#[test]
+fn restarts_with_breaks_leave_time_for_batches() {
+    let mut simulation = Simulation::default();
+    simulation.apply(&Event::Lag(1, 3));
+    simulation.apply(&Event::Ask(0, Request::Park));
+    for _ in 0..20 {
+        simulation.apply(&Event::Restart(GATEWAYS));
+        simulation.wait(7);
+    }
+    assert_eq!(simulation.phase(0), NodePhase::Parked);
+}
+
+#[test]
+fn waits_for_restarts_do_not_enlarge_the_batches() {
+    let mut simulation = Simulation::with_slow_successor();
+    simulation.apply(&Event::Lag(1, 2));
+    simulation.apply(&Event::Ask(0, Request::Park));
+    simulation.wait(5);
+    for expected in [1, 3, 7] {
+        assert_eq!(simulation.count_ports(1), expected);
+        simulation.apply(&Event::Fail(GATEWAYS, Fault::Hung, 35));
+        simulation.wait(39);
+    }
+}
+
+#[test]
+fn unused_network_neither_parks_nor_disqualifies() {
+    let mut simulation = Simulation::default();
+    for gateway in [0, 1] {
+        simulation.apply(&Event::Fail(gateway, Fault::UnusedUplink, FOREVER));
+        simulation.wait(30);
+        assert_eq!(simulation.host(), Some(0));
+    }
+    for (request, host) in [(Request::Park, 1), (Request::Release, 0)] {
+        simulation.apply(&Event::Ask(0, request));
+        simulation.wait(30);
+        assert_eq!(simulation.host(), Some(host));
+    }
+}
+
+#[test]
+fn flood_does_not_chase_the_ports() {
+    let mut simulation = Simulation::default();
+    simulation.apply(&Event::Flood(FOREVER));
+    let mut failovers = 0;
+    for _ in 0..180 {
+        let host = simulation.host();
+        simulation.wait(1);
+        failovers += i32::from(simulation.host() != host);
+    }
+    assert!((1..=7).contains(&failovers), "{failovers}");
+}
+
+#[rstest]
+#[case::probe(Fault::Switch, 0)]
+#[case::carrier(Fault::Uplink, 1)]
+#[case::flows(Fault::NoFlows, 1)]
+fn only_a_failed_probe_waits_for_the_hold_down(#[case] fault: Fault, #[case] host: usize) {
+    let mut simulation = Simulation::default();
+    simulation.apply(&Event::Fail(1, Fault::Switch, 10));
+    simulation.wait(17);
+    simulation.apply(&Event::Fail(0, fault, FOREVER));
+    simulation.wait(10);
+    assert_eq!(simulation.host(), Some(host));
+
+    simulation.wait(10);
+    assert_eq!(simulation.host(), Some(1));
 }
 
 #[test]

@@ -17,7 +17,7 @@ use ovn_chassis_controller::fixtures::{pod, time};
 use ovn_chassis_runtime::k8s::pods::{PodView, Unready};
 use serde_json::{from_value, json};
 
-use super::database::{Databases, NETWORK};
+use super::database::{Databases, NETWORK, UNUSED_NETWORK};
 use super::rollouts::machine::INITIAL;
 use crate::rollout::node::NodePod;
 use crate::rollout::update::PodAction;
@@ -40,6 +40,8 @@ const PROBE_SUCCESS_SECONDS: i64 = 5;
 pub enum Fault {
     Power,
     Uplink,
+    /// The uplink of [`UNUSED_NETWORK`] is down.
+    UnusedUplink,
     /// Its switch drops all frames, but keeps the carrier.
     Switch,
     Tunnels,
@@ -57,10 +59,21 @@ pub enum Fault {
     Interface,
 }
 
-pub const FAULTS: [Fault; 11] = {
+pub const FAULTS: [Fault; 12] = {
     use Fault::*;
     [
-        Power, Uplink, Uplink, Switch, Tunnels, NoFlows, Hung, Paused, NoClaims, Silent, Silent,
+        Power,
+        Uplink,
+        Uplink,
+        UnusedUplink,
+        Switch,
+        Tunnels,
+        NoFlows,
+        Hung,
+        Paused,
+        NoClaims,
+        Silent,
+        Silent,
     ]
 };
 
@@ -134,7 +147,10 @@ impl Machine {
                 "systemID": name,
                 "role": if is_gateway { "Gateway" } else { "Chassis" },
                 "gateway": is_gateway,
-                "bridgeMappings": [{"physicalNetwork": NETWORK, "bridge": "br-ex"}],
+                "bridgeMappings": [
+                    {"physicalNetwork": NETWORK, "bridge": "br-ex"},
+                    {"physicalNetwork": UNUSED_NETWORK, "bridge": "br-2"},
+                ],
                 "ovnRemote": "tcp:192.0.2.1:6642",
             },
             "status": {"lifecycle": {"phase": "Active"}},
@@ -356,20 +372,27 @@ impl Machine {
         };
         let no_flows = failure(Fault::NoFlows, "FlowRestoreOverdue");
         let interface = failure(Fault::Interface, "InterfaceError");
+        let networks = [
+            failure(Fault::Uplink, NETWORK),
+            failure(Fault::UnusedUplink, UNUSED_NETWORK),
+        ];
+        let failed_networks = Vec::from_iter(networks.into_iter().flatten().map(str::to_owned));
         let reasons = [
             (types::OVS_READY, restart.or(no_flows).or(interface)),
             (
                 types::CONTROLLER_READY,
                 failure(Fault::Hung, "NotResponding"),
             ),
-            (types::UPLINKS_READY, failure(Fault::Uplink, "UplinkDown")),
+            (
+                types::UPLINKS_READY,
+                failed_networks.first().map(|_| "UplinkDown"),
+            ),
             (types::TUNNELS_READY, tunnels),
             (
                 types::VERSIONS_COMPATIBLE,
                 failure(Fault::Paused, "PausedByVersionPin"),
             ),
         ];
-        let failed_network = failure(Fault::Uplink, NETWORK).map(str::to_owned);
         let probe = self.probe.map(|state| ProbeStatus {
             network: NETWORK.to_owned(),
             target: self.probe_address.clone(),
@@ -378,7 +401,7 @@ impl Machine {
         let reporter = self.pods[0].uid.clone();
 
         let status = self.status();
-        status.failed_networks = Vec::from_iter(failed_network);
+        status.failed_networks = failed_networks;
         status.probes = Vec::from_iter(probe);
         status.reported_by = Some(reporter);
         for (type_, reason) in reasons {
@@ -407,6 +430,8 @@ pub struct World {
     pub databases: Databases,
     /// The second from which on the router answers probes.
     pub router_up_at: i64,
+    /// Until this second, whichever gateway hosts the first port has the fault `Switch`.
+    pub flood_ends_at: i64,
     /// Something that the controller watches has changed, other than a heartbeat.
     pub has_changed: bool,
     /// What has happened, for the message of a failure.
@@ -428,6 +453,7 @@ impl Default for World {
             machines: (0..NODES).map(Machine::new).collect(),
             databases: Databases::default(),
             router_up_at: -100,
+            flood_ends_at: 0,
             has_changed: true,
             history: Vec::new(),
         }
@@ -445,12 +471,24 @@ impl World {
 
     pub fn tick(&mut self) {
         self.second += 1;
+        self.run_flood();
         for machine in &mut self.machines {
             self.has_changed |= machine.advance(self.second);
             machine.run_probe(self.second, self.second >= self.router_up_at);
             self.has_changed |= machine.run_agent(self.second);
         }
         self.run_ovn();
+    }
+
+    fn run_flood(&mut self) {
+        let host = self.databases.ports[0].host;
+        let Some(host) = host.filter(|_| self.second < self.flood_ends_at) else {
+            return;
+        };
+        match self.machines[host].faults.get_mut(&Fault::Switch) {
+            Some((_, end)) => *end = (self.second + 1).max(*end),
+            None => self.fail(host, Fault::Switch, 1),
+        }
     }
 
     /// The gateway that OVN wants to host a port.
@@ -518,6 +556,7 @@ impl World {
     pub fn repair(&mut self) {
         self.log(format_args!("repair"));
         self.router_up_at = self.router_up_at.min(self.second);
+        self.flood_ends_at = 0;
         if self.pod_revision != INITIAL {
             // A fault may have stopped the rollout, or may be about to.
             self.pod_revision += "-again";

@@ -27,11 +27,11 @@ fn batch_sizes(total: usize, northd: Duration, per_port: Duration) -> Vec<usize>
     let mut sizes = Vec::new();
 
     while !steps.is_empty() {
-        let size = pacer.select(steps.iter()).len();
+        let size = pacer.select(steps.iter(), 0).len();
         let ports: BTreeSet<_> = steps.drain(..size).flat_map(|step| step.ports).collect();
         sizes.push(size);
         pacer.start(ports.clone(), now);
-        pacer.await_northd();
+        pacer.await_northd(now);
 
         now += northd;
         bindings.lowest_rows += size;
@@ -62,7 +62,7 @@ fn adapts_the_size(
 #[test]
 fn ports_of_one_group_move_together() {
     let steps = [step([0, 1, 2]), step([3])];
-    assert_eq!(Pacer::default().select(steps.iter()), steps[..1]);
+    assert_eq!(Pacer::default().select(steps.iter(), 0), steps[..1]);
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn large_group_does_not_enlarge_the_next_batch() {
     pacer.update(&names(&[]), &Bindings::default(), start + millis(200));
 
     let routers: Vec<_> = (100..250).map(|port| step([port])).collect();
-    assert_eq!(pacer.select(routers.iter()).len(), 2);
+    assert_eq!(pacer.select(routers.iter(), 0).len(), 2);
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn outage_of_the_central_blames_no_gateway() {
     let mut now = Instant::now();
     let mut pacer = Pacer::default();
     pacer.start(port.clone(), now);
-    pacer.await_northd();
+    pacer.await_northd(now);
 
     // ovn-northd is down.
     now += 10 * timeout;
