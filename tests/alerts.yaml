@@ -30,6 +30,7 @@ tests:
   - {alertname: OVNChassisUplinkDown, eval_time: 80m}
   - {alertname: OVNChassisProbeUnanswered, eval_time: 80m}
   - {alertname: OVNChassisTunnelsDown, eval_time: 80m}
+  - {alertname: OVNChassisTunnelFailed, eval_time: 80m}
   - {alertname: OVNChassisAgentDown, eval_time: 80m}
   - {alertname: OVNChassisConntrackNearlyFull, eval_time: 80m}
   - {alertname: OVNChassisSuspended, eval_time: 80m}
@@ -108,7 +109,16 @@ tests:
   - {series: 'ovn_chassis_agent_condition{node="refused", condition="UplinksReady"}', values: 0x30}
   - {series: 'ovn_chassis_agent_probe_answered{node="b", network="ext"}', values: 0x30}
   - {series: 'ovn_chassis_agent_probe_answered{node="brief", network="ext"}', values: 1x19 0 1x10}
+  - {series: 'ovn_chassis_controller_tunnel_failed{namespace="n", gateway="b", peer="c"}', values: 1x30}
+  - {series: 'ovn_chassis_controller_tunnel_failed{namespace="n", gateway="b", peer="repaired"}', values: 1x10 stale}
   alert_rule_test:
+  - alertname: OVNChassisTunnelFailed
+    eval_time: 20m
+    exp_alerts:
+    - exp_labels: {severity: critical, namespace: "n", gateway: b, peer: c}
+      exp_annotations:
+        summary: The tunnel between b and c does not work
+        runbook: docs/troubleshooting.md#a-tunnel-has-failed
   - alertname: OVNChassisProbeUnanswered
     eval_time: 20m
     exp_alerts:

@@ -51,6 +51,13 @@ groups:
     annotations:
       summary: All BFD sessions are down on node {{ $labels.node }}
       runbook: docs/troubleshooting.md#a-node-is-not-ready
+  - alert: OVNChassisTunnelFailed
+    expr: max by (namespace, gateway, peer) (ovn_chassis_controller_tunnel_failed) > 0
+    for: 1m
+    labels: {severity: critical}
+    annotations:
+      summary: The tunnel between {{ $labels.gateway }} and {{ $labels.peer }} does not work
+      runbook: docs/troubleshooting.md#a-tunnel-has-failed
   - alert: OVNChassisConntrackNearlyFull
     expr: max by (node) (ovn_chassis_agent_conntrack_entries / (ovn_chassis_agent_conntrack_entries_limit > 0)) >= 0.9
     for: 2m

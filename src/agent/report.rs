@@ -207,8 +207,11 @@ fn truncate_strings(value: &mut Value, max_bytes: usize) {
             }
         }
         Value::Object(fields) => {
-            for field in fields.values_mut() {
-                truncate_strings(field, MAX_STATUS_STRING_LENGTH);
+            for (name, field) in fields {
+                match name.as_str() {
+                    "message" => truncate_strings(field, MAX_STATUS_STRING_LENGTH),
+                    _ => truncate_strings(field, max_bytes),
+                }
             }
         }
         _ => {}

@@ -145,7 +145,7 @@ fn format_optional(value: Option<impl ToString>) -> String {
 }
 
 /// Prints the nodes. Without `--watch`, fails if no controller is running, a node is not ready, a
-/// gateway port carries no traffic, or a rollout has stopped.
+/// gateway port carries no traffic, a tunnel has failed, or a rollout has stopped.
 pub async fn run(args: StatusArgs) -> Result<()> {
     let cluster = Cluster::connect(&args.target).await?;
     let node_events = watcher(cluster.api::<OVNChassisNode>(), watcher::Config::default());
@@ -176,6 +176,7 @@ pub async fn run(args: StatusArgs) -> Result<()> {
             ensure_reconciled(&chassis)?;
             ensure_ready(&rows)?;
             ensure_true(&chassis, GATEWAYS_READY, "has gateways that are not ready")?;
+            ensure_tunnels(&chassis, &rows)?;
             return ensure_true(&chassis, ROLLOUT_READY, "has a rollout that has stopped");
         }
         if let Err(error) = has_controller {
@@ -269,6 +270,18 @@ fn ensure_ready(rows: &[Row]) -> Result<()> {
         "{} not ready",
         format_count(not_ready, "node")
     );
+    Ok(())
+}
+
+/// Fails if one of the nodes is at either end of a failed tunnel.
+fn ensure_tunnels(chassis: &[OVNChassis], rows: &[Row]) -> Result<()> {
+    let is_shown = |name: &String| rows.iter().any(|row| row.node == *name);
+    let failed = chassis
+        .iter()
+        .flat_map(|chassis| &chassis.status_or_default().failed_tunnels)
+        .filter(|tunnel| is_shown(&tunnel.node) || is_shown(&tunnel.peer))
+        .count();
+    ensure!(failed == 0, "{} failed", format_count(failed, "tunnel"));
     Ok(())
 }
 
@@ -380,6 +393,10 @@ fn format_chassis(chassis: &OVNChassis) -> Vec<String> {
             let message = printable(&condition.message);
             lines.push(format!("  {}: {message}", condition.reason));
         }
+    }
+
+    for tunnel in &status.failed_tunnels {
+        lines.push(format!("  TunnelFailed: {}", printable(&tunnel.describe())));
     }
 
     // `GatewaysReady` names the others.

@@ -100,3 +100,39 @@ fn reports_lost_lacp_partner_and_bfd_peers() {
     fixture.wait_condition("TunnelsReady", "True/TunnelsUp");
     fixture.wait_condition("UplinksReady", "True/UplinksUp");
 }
+
+#[test]
+fn gateway_reports_failed_tunnels_and_stays_ready() {
+    let fixture = Fixture::applied("agent-peers");
+    let _vswitchd = fixture.world.node(NODE).start_vswitchd();
+    fixture.patch_spec(json!({"role": "Gateway", "gateway": true}));
+
+    fixture.vsctl("--may-exist add-br br-int");
+    for (peer, address) in [("far", "192.0.2.7"), ("odd", "192.0.2.999")] {
+        fixture.vsctl(&format!(
+            "add-port br-int ovn-{peer}-0 external_ids:ovn-chassis-id={peer}@{address}%192.0.2.1 \
+             -- set interface ovn-{peer}-0 type=geneve options:remote_ip={address} bfd:enable=true"
+        ));
+    }
+    // A name that is too long for the CRD must not keep the agent from reporting.
+    fixture.vsctl(&format!(
+        "add-port br-int ovn-long-0 external_ids:ovn-chassis-id={}@bad -- \
+         set interface ovn-long-0 type=geneve options:remote_ip=bad",
+        "x".repeat(300)
+    ));
+
+    let expected = [
+        json!({"systemID": "far"}),
+        json!({"systemID": "odd", "error": "ovn-odd-0: bad geneve 'remote_ip'"}),
+    ];
+    let peers = poll_until("all peers to be listed", DEFAULT_TIMEOUT, || {
+        let peers = fixture.chassis_node()["status"]["unreachablePeers"].take();
+        let complete = peers.as_array().filter(|peers| peers.len() == 3);
+        complete.cloned().ok_or(peers.to_string())
+    });
+    assert!(
+        expected.iter().all(|peer| peers.contains(peer)),
+        "{peers:?}"
+    );
+    fixture.wait_condition("OVSReady", "True/Running");
+}

@@ -240,3 +240,35 @@ fn ports_without_traffic_are_reported() {
     world.wait_condition_message("GatewaysReady", "False", "PortsUnserved", &[cause]);
     wait_for_count(5.0);
 }
+
+#[test]
+fn failed_tunnels_are_reported_and_move_nothing() {
+    let nodes = ["path-a", "path-b", "path-c"];
+    let (world, [a, b, c]) = gateways(nodes, &[], &[timers::RESTART_GRACE_PERIOD]);
+    let before = priorities(&world, &a);
+    let report_peers = |node, peers: Value| {
+        world.merge_node_status(node, json!({"unreachablePeers": peers}));
+    };
+
+    report(&world, "path-c", &["tunnels"]);
+    let peers = [&b, &c, "unmanaged"].map(|id| json!({"systemID": id}));
+    report_peers("path-a", json!(peers));
+    let odd = json!({"systemID": "o\"dd", "error": "bad address"});
+    report_peers("path-b", json!([{"systemID": a}, odd]));
+
+    let down = "the tunnel between path-a and path-b is down";
+    let invalid = "path-b cannot create its tunnel to o\"dd (bad address)";
+    let causes = [down, invalid, "path-c: BFD is down"];
+    world.wait_condition_message("TunnelsReady", "False", "TunnelFailed", &causes);
+    assert_command(&world, "status path-b", 1, &[down, invalid, "2 tunnels"]);
+    assert_command(&world, "status path-a", 1, &["1 tunnel failed"]);
+    poll_until_true("the metric", DEFAULT_TIMEOUT, || {
+        let mut metrics = scrape(&world).into_iter();
+        metrics.any(|(series, _)| series.contains(r#"gateway="path-a",peer="path-b""#))
+    });
+    assert_eq!(priorities(&world, &a), before);
+
+    report_peers("path-a", Value::Null);
+    report_peers("path-b", Value::Null);
+    world.wait_condition_message("TunnelsReady", "False", "NodesUnhealthy", &["path-c"]);
+}

@@ -1323,6 +1323,28 @@ spec:
                 description: Number of nodes that should run the daemons.
                 format: int32
                 type: integer
+              failedTunnels:
+                description: >-
+                  Up to 64 tunnels that are down between two running nodes, or that cannot be
+                  created.
+                items:
+                  description: A tunnel that does not work.
+                  properties:
+                    error:
+                      description: Why Open vSwitch cannot create the tunnel. Unset if its BFD session is down.
+                      type: string
+                    node:
+                      description: The gateway that reports the failure.
+                      type: string
+                    peer:
+                      description: The node at the other end, or the system-id of a chassis that is not managed.
+                      type: string
+                  required:
+                  - node
+                  - peer
+                  type: object
+                maxItems: 64
+                type: array
               installedImage:
                 description: The image that all ready pods run.
                 type: string

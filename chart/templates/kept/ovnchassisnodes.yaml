@@ -483,7 +483,7 @@ spec:
             properties:
               appliedHash:
                 description: Hash of the settings that the agent last applied.
-                maxLength: 4096
+                maxLength: 256
                 type: string
               certificateRequest:
                 description: "PEM-encoded PKCS #10 request for the certificate that the agent is waiting for, if any."
@@ -553,7 +553,7 @@ spec:
                 description: >-
                   UID of the pod whose ovn-controller `ControllerReady` is about. Unset in
                   sidecar mode.
-                maxLength: 4096
+                maxLength: 256
                 type: string
               failedNetworks:
                 description: |-
@@ -926,7 +926,7 @@ spec:
                 description: |-
                   UID of the pod whose agent reported this status. If another pod has taken over since, the
                   status is stale.
-                maxLength: 4096
+                maxLength: 256
                 type: string
               revision:
                 description: The result of verifying the latest revision of the shared settings.
@@ -951,6 +951,28 @@ spec:
                 - name
                 - state
                 type: object
+              unreachablePeers:
+                description: |-
+                  The chassis to which a tunnel has not worked for ten seconds, if the node may host gateway
+                  ports. Includes nodes that are switched off. Lists the 64 most recent failures.
+                items:
+                  description: >-
+                    A chassis to which a tunnel does not work. The fault may be at either end, or
+                    in between.
+                  properties:
+                    error:
+                      description: Why Open vSwitch cannot create the tunnel. Unset if its BFD session is down.
+                      maxLength: 128
+                      type: string
+                    systemID:
+                      description: Name of the chassis in the Southbound database.
+                      maxLength: 256
+                      type: string
+                  required:
+                  - systemID
+                  type: object
+                maxItems: 64
+                type: array
               usedNetworks:
                 description: |-
                   The physical networks that OVN has connected on this node, because a local workload or
@@ -965,15 +987,15 @@ spec:
                 properties:
                   agent:
                     description: Version of the agent.
-                    maxLength: 4096
+                    maxLength: 256
                     type: string
                   ovn:
                     description: Version of OVN.
-                    maxLength: 4096
+                    maxLength: 256
                     type: string
                   ovs:
                     description: Version of Open vSwitch.
-                    maxLength: 4096
+                    maxLength: 256
                     type: string
                 type: object
               workloadPorts:

@@ -330,7 +330,7 @@ impl<'a> Evidence<'a> {
                 Some(NodeReason::FlowRestoreOverdue | NodeReason::NotResponding) => {
                     Answer::No(quote(failure))
                 }
-                // ovs-vswitchd keeps forwarding without its database, or with one broken tunnel.
+                // ovs-vswitchd keeps forwarding without its database, or with a broken bridge.
                 _ => Answer::Unknown(quote(failure)),
             };
         }

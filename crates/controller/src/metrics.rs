@@ -45,6 +45,7 @@ pub struct ControllerMetrics {
     phase_start: Gauges,
     failed_drains: Gauges,
     failed_rollouts: Gauges,
+    failed_tunnels: Gauges,
     gateway_ports: Gauges,
     ports_without_standby: Gauges,
     unserved_ports: Gauges,
@@ -118,6 +119,11 @@ impl ControllerMetrics {
                 "1 while a failed revision of the settings or the pods stops its rollout",
                 Gauges::default(),
             ),
+            failed_tunnels: metrics.add(
+                "controller_tunnel_failed",
+                "1 while the tunnel from a gateway to a running peer is down, or cannot be created",
+                Gauges::default(),
+            ),
             gateway_ports: metrics.add(
                 "controller_gateway_ports",
                 "Gateway ports that a node hosts",
@@ -183,6 +189,7 @@ impl ControllerMetrics {
         self.phase_start.clear();
         self.failed_drains.clear();
         self.failed_rollouts.clear();
+        self.failed_tunnels.clear();
         self.gateway_ports.clear();
         self.ports_without_standby.clear();
         self.unserved_ports.clear();
@@ -232,6 +239,11 @@ impl ControllerMetrics {
                 ("symptom", &symptom),
             ];
             with_labels(&self.failed_rollouts, &labels).set(1);
+        }
+        for tunnel in &status.failed_tunnels {
+            let peer = label_text(&tunnel.peer);
+            let labels = [namespace, ("gateway", &tunnel.node), ("peer", &peer)];
+            with_labels(&self.failed_tunnels, &labels).set(1);
         }
         for node in &status.departed {
             self.returned_chassis

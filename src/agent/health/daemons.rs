@@ -3,6 +3,7 @@
 use ovn_chassis_api::lists::format_name_list;
 use ovn_chassis_api::reason::NodeReason;
 
+use super::peers::find_own_errors;
 use crate::agent::apply::record::Record;
 use crate::agent::observe::snapshot::Snapshot;
 use crate::agent::verdict::Verdict;
@@ -50,9 +51,9 @@ pub(super) fn ovs_ready(snapshot: &Snapshot, record: Option<&Record>) -> Verdict
         );
         return Verdict::new(false, NodeReason::FlowRestoreOverdue, message);
     }
-    if !database.broken_interfaces.is_empty() {
-        let broken: Vec<String> = database
-            .broken_interfaces
+    let broken = find_own_errors(database);
+    if !broken.is_empty() {
+        let broken: Vec<String> = broken
             .iter()
             .map(|broken| format!("{} on {}: {}", broken.name, broken.bridge, broken.error))
             .collect();

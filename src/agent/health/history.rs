@@ -7,6 +7,7 @@ use ovn_chassis_api::conditions::node::{self};
 use ovn_chassis_api::reason::NodeReason;
 
 use super::networks::Networks;
+use super::peers::Peers;
 use super::tunnels::Tunnels;
 use crate::agent::observe::snapshot::Snapshot;
 
@@ -26,13 +27,14 @@ pub struct HealthHistory {
     restarted_at: Option<Instant>,
     pub(super) networks: Networks,
     pub(super) tunnels: Tunnels,
+    pub(super) peers: Peers,
 }
 
 impl HealthHistory {
     /// Records the current observations. Returns when a verdict changes if they stay the same.
     pub fn update(&mut self, snapshot: &Snapshot, now: Instant) -> Option<Instant> {
         if !self.is_restored {
-            self.restore(&snapshot.chassis_node);
+            self.restore(&snapshot.chassis_node, now);
         }
 
         let is_restarting = is_ovs_interrupted(snapshot);
@@ -42,6 +44,11 @@ impl HealthHistory {
         self.was_restarting = is_restarting;
         if is_restarting {
             self.tunnels.restart_grace_period();
+            self.peers = Peers::restore(&self.peers.unreachable, now);
+        }
+        let reports_peers = snapshot.chassis_node.is_candidate();
+        if !reports_peers {
+            self.peers = Peers::default();
         }
 
         self.has_seen_vswitchd |= snapshot.probes.vswitchd.is_ok();
@@ -66,10 +73,13 @@ impl HealthHistory {
             return networks_due_at;
         }
 
-        let tunnels_due_at = self
-            .tunnels
-            .update(&links.bfd_sessions, &snapshot.chassis_node, now);
-        [lacp_due_at, networks_due_at, tunnels_due_at]
+        let sessions = links.count_sessions();
+        let tunnels_due_at = self.tunnels.update(&sessions, &snapshot.chassis_node, now);
+        let peers_due_at = match reports_peers {
+            true => self.peers.update(database, links, now),
+            false => None,
+        };
+        [lacp_due_at, networks_due_at, tunnels_due_at, peers_due_at]
             .into_iter()
             .flatten()
             .min()
@@ -85,7 +95,7 @@ impl HealthHistory {
         self.networks.working_interfaces(network)
     }
 
-    fn restore(&mut self, chassis_node: &OVNChassisNode) {
+    fn restore(&mut self, chassis_node: &OVNChassisNode, now: Instant) {
         self.is_restored = true;
         self.is_observed = chassis_node
             .condition(node::TUNNELS_READY)
@@ -93,6 +103,7 @@ impl HealthHistory {
         if self.is_observed {
             self.networks = Networks::restore(chassis_node);
             self.tunnels = Tunnels::restore(chassis_node);
+            self.peers = Peers::restore(chassis_node.unreachable_peers(), now);
         }
     }
 }

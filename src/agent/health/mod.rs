@@ -3,12 +3,13 @@
 //!
 //! [`HealthHistory`] debounces the observations, and [`assess`] turns them into conditions.
 //! A state that is unknown, as during a restart of the daemons, leaves the last verdict in place. A
-//! message changes only with this node's own state, so a peer that fails causes no status update.
+//! message changes only with this node's own state, so a peer that fails changes no condition.
 
 pub mod checks;
 mod daemons;
 mod history;
 mod networks;
+mod peers;
 mod tunnels;
 mod uplink;
 pub mod used_networks;
@@ -16,6 +17,7 @@ pub mod versions;
 
 use std::collections::BTreeMap;
 
+use ovn_chassis_api::UnreachablePeer;
 use ovn_chassis_api::conditions::ConditionSpec;
 use ovn_chassis_api::conditions::node::{self};
 use ovn_chassis_api::reason::NodeReason;
@@ -23,6 +25,7 @@ use ovn_chassis_api::reason::NodeReason;
 use super::apply::record::Record;
 use super::uplinks::plan::{UplinkProblem, UplinkProblemKind};
 use super::verdict::Verdict;
+use crate::agent::observe::links::Links;
 use crate::agent::observe::snapshot::Snapshot;
 pub use history::HealthHistory;
 use networks::Networks;
@@ -35,6 +38,7 @@ pub struct NodeHealth {
     pub conditions: [ConditionSpec<NodeReason>; 4],
     /// The physical networks that the node needs but cannot reach, sorted by name.
     pub failed_networks: Vec<String>,
+    pub unreachable_peers: Vec<UnreachablePeer>,
     pub datapath: DatapathSummary,
 }
 
@@ -61,7 +65,7 @@ pub fn assess(
         (not_observed(), not_observed())
     };
     let uplinks = add_problems(&history.networks, uplinks, uplink_problems);
-    let bfd_sessions = snapshot.links.as_ref().map(|links| &links.bfd_sessions);
+    let bfd_sessions = snapshot.links.as_ref().map(Links::count_sessions);
 
     NodeHealth {
         conditions: [
@@ -71,9 +75,10 @@ pub fn assess(
             tunnels.into_condition(node::TUNNELS_READY),
         ],
         failed_networks: history.networks.failed(),
+        unreachable_peers: history.peers.unreachable.clone(),
         datapath: DatapathSummary {
             uplinks: history.networks.summarize(),
-            bfd_sessions: bfd_sessions.cloned().unwrap_or_default(),
+            bfd_sessions: bfd_sessions.unwrap_or_default(),
         },
     }
 }

@@ -12,6 +12,7 @@ use super::tunnels::{GRACE_PERIOD, MAX_JITTER};
 use super::*;
 use crate::agent::decide::tests::{database, spec};
 use crate::agent::decide::{Inputs, decide};
+use crate::agent::observe::database::BrokenInterface;
 use crate::agent::observe::host::Address;
 use crate::agent::observe::host::tests::address;
 use crate::agent::observe::links::{Bridge, Interface, InterfaceKind, Link, Links, Port};
@@ -123,9 +124,21 @@ impl Node {
         }];
     }
 
+    /// Gives the node this many tunnels in each state. `ovn-N` leads to the chassis `peer-N`.
     fn set_sessions(&mut self, sessions: &[(&str, usize)]) {
-        let sessions = sessions.iter().map(|(state, n)| ((*state).to_owned(), *n));
-        self.links().bfd_sessions = sessions.collect();
+        self.links().bfd_sessions.clear();
+        let states = sessions.iter().flat_map(|(state, n)| vec![*state; *n]);
+        for (index, state) in states.enumerate() {
+            let tunnel = format!("ovn-{index}");
+            let peers = &mut self.inputs.database_mut().tunnel_peers;
+            peers.insert(tunnel.clone(), format!("peer-{index}"));
+            self.links().bfd_sessions.insert(tunnel, state.to_owned());
+        }
+    }
+
+    fn unreachable_peers(&mut self, duration: Duration) -> Vec<String> {
+        let peers = self.run(duration).unreachable_peers.into_iter();
+        peers.map(|peer| peer.system_id).collect()
     }
 
     fn set_flow_restore_wait(&mut self, is_set: bool) {
@@ -455,4 +468,60 @@ fn dead_peer_changes_no_condition(#[case] sessions: &[(&str, usize)]) {
     let before = node.run(TICK_INTERVAL).conditions;
     node.set_sessions(sessions);
     assert_eq!(node.run(GRACE_PERIOD + MAX_JITTER).conditions, before);
+}
+
+#[rstest]
+#[case::gateway(true, &["peer-1", "peer-2"])]
+#[case::compute_node(false, &[])]
+fn gateway_lists_unreachable_peers(#[case] is_gateway: bool, #[case] expected: &[&str]) {
+    let mut node = Node::gateway(vec![]);
+    node.inputs.snapshot.chassis_node.spec.gateway = is_gateway;
+    node.set_sessions(&[("up", 1), ("down", 1), ("init", 1), ("unknown", 1)]);
+    assert!(node.unreachable_peers(GRACE_PERIOD / 2).is_empty());
+    assert_eq!(node.unreachable_peers(GRACE_PERIOD / 2), expected);
+
+    node.replace_agent();
+    assert_eq!(node.unreachable_peers(Duration::ZERO), expected);
+    node.inputs.snapshot.database_error = None;
+    assert_eq!(node.unreachable_peers(Duration::ZERO), expected);
+
+    node.set_sessions(&[("up", 4)]);
+    assert!(node.unreachable_peers(Duration::ZERO).is_empty());
+}
+
+#[test]
+fn dead_peers_hide_no_new_failure() {
+    let mut node = Node::gateway(vec![]);
+    node.inputs.snapshot.chassis_node.spec.gateway = true;
+    node.set_sessions(&[("down", 99), ("up", 2)]);
+    node.run(GRACE_PERIOD);
+
+    node.set_sessions(&[("down", 100), ("up", 1)]);
+    let peers = node.unreachable_peers(GRACE_PERIOD);
+    assert_eq!(peers.len(), ovn_chassis_api::MAX_UNREACHABLE_PEERS);
+    assert_eq!(peers[0], "peer-99");
+}
+
+#[rstest]
+#[case::invalid_peers("bad geneve 'remote_ip'", 2, 2, NodeReason::Running)]
+#[case::some_peers("Address already in use", 2, 3, NodeReason::Running)]
+#[case::all_peers("Address already in use", 1, 1, NodeReason::InterfaceError)]
+fn broken_tunnels_count_only_if_none_works(
+    #[case] error: &str,
+    #[case] broken: usize,
+    #[case] total: usize,
+    #[case] expected: NodeReason,
+) {
+    let mut node = Node::gateway(vec![]);
+    node.set_sessions(&[("unknown", total)]);
+    let broken = (0..broken).map(|index| BrokenInterface {
+        name: format!("ovn-{index}"),
+        kind: "geneve".into(),
+        bridge: "br-int".into(),
+        error: error.into(),
+    });
+    node.inputs.database_mut().broken_interfaces = broken.collect();
+
+    let [ovs, ..] = node.run(GRACE_PERIOD).conditions;
+    assert_eq!(ovs.reason, expected);
 }

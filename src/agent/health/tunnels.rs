@@ -19,7 +19,7 @@ use crate::agent::verdict::Verdict;
 
 /// With fewer sessions, a failure of this node cannot be told from a failure of its peer.
 const MIN_SESSIONS: usize = 2;
-/// How long all sessions may be down. New sessions start in that state.
+/// How long sessions may be down. New sessions start in that state.
 pub(super) const GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// Spreads the status updates when all gateways fail, which every other node sees at once.
 pub(super) const MAX_JITTER: Duration = Duration::from_secs(10);

@@ -46,6 +46,8 @@ pub struct LocalDatabase {
     /// OVN created a localnet patch port: a local workload is on a physical network or routed to
     /// one.
     pub has_physical_network: bool,
+    /// The system-id of the chassis at the other end of each of OVN's tunnels, by tunnel name.
+    pub tunnel_peers: BTreeMap<String, String>,
     /// Tunnels and bridge devices that `ovs-vswitchd` failed to set up.
     pub broken_interfaces: Vec<BrokenInterface>,
 }
@@ -159,6 +161,11 @@ impl LocalDatabase {
             .iter()
             .any(|(key, _)| *key == "ovn-localnet-port");
 
+        if let Some(id) = port.map_entry("external_ids", "ovn-chassis-id")?
+            && let Some(peer) = parse_tunnel_peer(id)
+        {
+            self.tunnel_peers.insert(name.to_owned(), peer.to_owned());
+        }
         if matches!(port.optional_text("lacp")?, Some("active" | "passive")) {
             self.lacp_ports.insert(name.to_owned(), bridge.to_owned());
         }
@@ -199,6 +206,13 @@ impl LocalDatabase {
 pub fn parse_bridge_mappings(text: &str) -> impl Iterator<Item = (&str, &str)> {
     text.split(',')
         .filter_map(|mapping| mapping.trim().split_once(':'))
+}
+
+/// Returns the chassis of a tunnel ID, which is `CHASSIS@REMOTE_IP%LOCAL_IP` (`controller/encaps.c`).
+/// An ambiguous ID is returned whole, so that no chassis can pose as another.
+fn parse_tunnel_peer(id: &str) -> Option<&str> {
+    let (chassis, addresses) = id.split_once('@')?;
+    Some(if addresses.contains('@') { id } else { chassis })
 }
 
 fn parse_map(row: &Row, column: &str) -> Result<BTreeMap<String, String>, ValueError> {
@@ -284,6 +298,13 @@ pub fn read_system_id_file(path: &Path) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn tunnel_id_names_one_chassis() {
+        assert_eq!(parse_tunnel_peer("a@192.0.2.2%192.0.2.1"), Some("a"));
+        assert_eq!(parse_tunnel_peer("a@1@bad"), Some("a@1@bad"));
+        assert_eq!(parse_tunnel_peer("flow"), None);
+    }
 
     #[test]
     fn system_id_file_has_one_line() {

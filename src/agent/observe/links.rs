@@ -28,7 +28,7 @@ const LINK_TYPES: [&str; 10] = [
 ];
 /// Linux drivers of virtual devices, which have no physical link (`status:driver_name`).
 const VIRTUAL_DRIVERS: [&str; 3] = ["veth", "tun", "dummy"];
-/// The state under which a session is counted until `ovs-vswitchd` has written one.
+/// The state of a session until `ovs-vswitchd` has written one.
 pub const UNKNOWN_BFD_STATE: &str = "unknown";
 
 /// The ports through which packets may enter or leave the node.
@@ -36,13 +36,22 @@ pub const UNKNOWN_BFD_STATE: &str = "unknown";
 pub struct Links {
     /// All bridges except the integration bridge, by name.
     pub bridges: BTreeMap<String, Bridge>,
-    /// The number of BFD sessions by `bfd_status:state`.
-    pub bfd_sessions: BTreeMap<String, usize>,
+    /// The `bfd_status:state` of each BFD session, by interface name.
+    pub bfd_sessions: BTreeMap<String, String>,
     /// The logical port of each workload that is plugged in, and whether OVN has bound it here.
     pub workloads: BTreeMap<String, bool>,
 }
 
 impl Links {
+    /// Returns the number of BFD sessions by state. A state without sessions is absent.
+    pub fn count_sessions(&self) -> BTreeMap<String, usize> {
+        let mut counts = BTreeMap::new();
+        for state in self.bfd_sessions.values() {
+            *counts.entry(state.clone()).or_default() += 1;
+        }
+        counts
+    }
+
     /// Whether the bridge exists, and OVN has connected it to the integration bridge.
     pub fn has_localnet_port(&self, bridge: &str) -> bool {
         self.bridges
@@ -136,7 +145,7 @@ impl LinkMonitor {
 
         let sessions = MonitorRequest {
             any_of: vec![Condition::includes("bfd", Datum::map([("enable", "true")]))],
-            ..MonitorRequest::columns(&["bfd_status"])
+            ..MonitorRequest::columns(&["name", "bfd_status"])
         };
         let sessions = [("Interface".into(), sessions)];
         let sessions = client.monitor(sessions.into()).await;
@@ -179,20 +188,20 @@ impl LinkMonitor {
         }
         Ok(Some(Links {
             bridges,
-            bfd_sessions: count_sessions(&sessions)?,
+            bfd_sessions: parse_sessions(&sessions)?,
             workloads: parse_workloads(&links)?,
         }))
     }
 }
 
-fn count_sessions(sessions: &Replica) -> Result<BTreeMap<String, usize>, ValueError> {
-    let mut counts = BTreeMap::new();
+fn parse_sessions(sessions: &Replica) -> Result<BTreeMap<String, String>, ValueError> {
+    let mut states = BTreeMap::new();
     for row in sessions.table("Interface").values() {
         let state = row.map_entry("bfd_status", "state")?;
         let state = state.unwrap_or(UNKNOWN_BFD_STATE);
-        *counts.entry(state.to_owned()).or_default() += 1;
+        states.insert(row.text("name")?.to_owned(), state.to_owned());
     }
-    Ok(counts)
+    Ok(states)
 }
 
 /// `ovn-controller` sets `ovn-installed` once a port has its flows, and removes it when it releases

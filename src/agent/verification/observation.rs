@@ -86,7 +86,7 @@ fn collect_signals(findings: &Findings<'_>, database: &LocalDatabase, links: &Li
         is_connected: probes.ovn_controller.as_deref() == Ok("connected"),
         has_gateway_flag: Setting::Gateway.find(database).is_some(),
         networks,
-        has_bfd_session: links.bfd_sessions.contains_key("up"),
+        has_bfd_session: links.bfd_sessions.values().any(|state| state == "up"),
         rules: probes.openflow.and_then(|counts| counts.rules),
         openflow_connections: probes.openflow.map(|counts| counts.connections),
         integration_bridge: database.integration_bridge.clone(),

@@ -119,6 +119,38 @@ create_vlan_network() {
   eventually 90 'all nodes are ready' nodes_ready 3
 }
 
+@test "failures of single tunnels are only reported" {
+  start_with_two_gateways
+  active=$(chassis_uuid node-a)
+  route="blackhole $(node_address node-c)/32"
+
+  defer sbctl --if-exists chassis-del odd
+  sbctl chassis-add odd geneve 10.0.2.999
+  defer guest-exec -n node-a "ip route del $route 2>/dev/null || true"
+  guest-exec -n node-a "ip route add $route"
+
+  for failure in 'between node-a and node-c is down' 'node-b cannot create its tunnel to odd'; do
+    eventually 240 "the condition says: $failure" \
+      output_matches "^False TunnelFailed: .*$failure" chassis_condition TunnelsReady
+    assert_output_matches 'the status says so too' "$failure" failing_status
+  done
+  assert_output 'all nodes are ready' 3 chassis_field '{.status.numberReady}'
+  assert_output 'node-a still hosts the port' "$active" active_chassis
+  assert_output 'the compute node lists no peers' '' \
+    k get ocn node-c -o jsonpath='{.status.unreachablePeers}'
+
+  # This is the remedy in docs/troubleshooting.md.
+  ovn-chassis park node-a
+  assert_output 'node-b hosts the port' "$(chassis_uuid node-b)" active_chassis
+  wait_for_north_south
+
+  guest-exec -n node-a "ip route del $route"
+  sbctl chassis-del odd
+  eventually 90 'all nodes are ready' nodes_ready 3
+  ovn-chassis unpark node-a
+  wait_for_north_south
+}
+
 @test "gateway without an uplink is reported and is no successor" {
   start_with_two_gateways
   standby=$(chassis_uuid node-b)

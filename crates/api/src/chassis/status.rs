@@ -57,6 +57,10 @@ pub struct OVNChassisStatus {
     pub departed: Vec<DepartedNode>,
     /// The gateway ports that are bound nowhere, or to a node that does not forward.
     pub unserved_ports: Option<UnservedPorts>,
+    /// Up to 64 tunnels that are down between two running nodes, or that cannot be created.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = MAX_FAILED_TUNNELS))]
+    pub failed_tunnels: Vec<FailedTunnel>,
     /// The desired, the last good and any failed revision of the settings and of the pods.
     pub rollout: Option<RolloutStatus>,
 }
@@ -190,6 +194,32 @@ impl DepartedNode {
                  ha-chassis-group-remove-chassis GROUP {id}"
             ),
         })
+    }
+}
+
+/// The `maxItems` of `status.failedTunnels`.
+pub const MAX_FAILED_TUNNELS: usize = 64;
+
+/// A tunnel that does not work.
+#[skip_serializing_none]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct FailedTunnel {
+    /// The gateway that reports the failure.
+    pub node: String,
+    /// The node at the other end, or the system-id of a chassis that is not managed.
+    pub peer: String,
+    /// Why Open vSwitch cannot create the tunnel. Unset if its BFD session is down.
+    pub error: Option<String>,
+}
+
+impl FailedTunnel {
+    /// Describes the tunnel and its failure.
+    pub fn describe(&self) -> String {
+        let Self { node, peer, error } = self;
+        match error {
+            Some(error) => format!("{node} cannot create its tunnel to {peer} ({error})"),
+            None => format!("the tunnel between {node} and {peer} is down"),
+        }
     }
 }
 

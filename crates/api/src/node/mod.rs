@@ -3,6 +3,7 @@
 pub mod lifecycle;
 pub mod placement;
 pub mod probe;
+pub mod tunnels;
 pub mod update;
 pub mod uplinks;
 
@@ -17,11 +18,13 @@ use serde_with::skip_serializing_none;
 use self::lifecycle::Lifecycle;
 use self::placement::ParkingCause;
 use self::probe::{ProbeFailure, ProbeState, ProbeStatus};
+use self::tunnels::{MAX_UNREACHABLE_PEERS, UnreachablePeer};
 use self::update::{RolloutSlot, UpdateHistory};
 use super::chassis::DatapathType;
 use super::chassis::revision::{RevisionStatus, SharedSettings};
 use super::chassis::status::{NodePhase, Role};
 use super::serialization::is_false;
+use crate::MAX_STATUS_NAME_LENGTH;
 use crate::lists::{format_count, truncate_text};
 use crate::names::{FINALIZER, ObjectKey};
 use crate::reason::Reason;
@@ -329,6 +332,13 @@ impl OVNChassisNode {
             .map_or(&[], |status| &status.used_networks)
     }
 
+    /// `status.unreachablePeers`.
+    pub fn unreachable_peers(&self) -> &[UnreachablePeer] {
+        self.status
+            .as_ref()
+            .map_or(&[], |status| &status.unreachable_peers)
+    }
+
     /// `status.passedBarrier`, or 0 if it is unset.
     pub fn passed_barrier(&self) -> i64 {
         let status = self.status.as_ref();
@@ -410,6 +420,7 @@ pub struct NodeCertificate {
 #[serde(rename_all = "camelCase")]
 pub struct OVNChassisNodeStatus {
     /// Hash of the settings that the agent last applied.
+    #[schemars(length(max = MAX_STATUS_NAME_LENGTH))]
     pub applied_hash: Option<String>,
     /// The generation of the spec that `appliedHash` corresponds to.
     pub observed_generation: Option<i64>,
@@ -435,6 +446,11 @@ pub struct OVNChassisNodeStatus {
     /// gateway port uses them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub used_networks: Vec<String>,
+    /// The chassis to which a tunnel has not worked for ten seconds, if the node may host gateway
+    /// ports. Includes nodes that are switched off. Lists the 64 most recent failures.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = MAX_UNREACHABLE_PEERS))]
+    pub unreachable_peers: Vec<UnreachablePeer>,
     /// The result of verifying the latest revision of the shared settings.
     pub revision: Option<RevisionStatus>,
     /// Versions of the daemons.
@@ -460,8 +476,10 @@ pub struct OVNChassisNodeStatus {
     pub heartbeat: Option<i64>,
     /// UID of the pod whose agent reported this status. If another pod has taken over since, the
     /// status is stale.
+    #[schemars(length(max = MAX_STATUS_NAME_LENGTH))]
     pub reported_by: Option<String>,
     /// UID of the pod whose ovn-controller `ControllerReady` is about. Unset in sidecar mode.
+    #[schemars(length(max = MAX_STATUS_NAME_LENGTH))]
     pub controller_pod: Option<String>,
     /// The node's lifecycle phase and drain progress. Written by the controller.
     pub lifecycle: Option<Lifecycle>,
@@ -525,9 +543,12 @@ pub struct ObservedSettings {
 #[serde(rename_all = "camelCase")]
 pub struct NodeVersions {
     /// Version of Open vSwitch.
+    #[schemars(length(max = MAX_STATUS_NAME_LENGTH))]
     pub ovs: Option<String>,
     /// Version of OVN.
+    #[schemars(length(max = MAX_STATUS_NAME_LENGTH))]
     pub ovn: Option<String>,
     /// Version of the agent.
+    #[schemars(length(max = MAX_STATUS_NAME_LENGTH))]
     pub agent: Option<String>,
 }

@@ -19,7 +19,7 @@ use crate::gateway::unserved;
 use crate::membership::Membership;
 use crate::provisioner::ChassisProvisioner;
 use crate::provisioners::Provisioners;
-use crate::status::{ChassisFacts, DaemonReport, output, suspension};
+use crate::status::{ChassisFacts, DaemonReport, output, suspension, tunnels};
 
 /// The longest time between reconciles. No watch event signals that the API server has started or
 /// stopped rejecting a request.
@@ -34,6 +34,7 @@ pub struct State {
     central: Connection,
     output: output::State,
     unserved_ports: unserved::Tracker,
+    failed_tunnels: tunnels::Tracker,
 }
 
 /// Reconciles an OVNChassis.
@@ -105,6 +106,7 @@ async fn reconcile_lifecycle(
         central: &mut state.central,
         output: &mut state.output,
         unserved_ports: &mut state.unserved_ports,
+        failed_tunnels: &mut state.failed_tunnels,
     };
 
     if ownership::is_orphaning(ctx, chassis) {
@@ -123,6 +125,7 @@ struct Run<'a> {
     central: &'a mut Connection,
     output: &'a mut output::State,
     unserved_ports: &'a mut unserved::Tracker,
+    failed_tunnels: &'a mut tunnels::Tracker,
 }
 
 impl Run<'_> {
@@ -215,6 +218,12 @@ impl Run<'_> {
             self.chassis.status_or_default().unserved_ports.as_ref(),
             Instant::now(),
         );
+        let failed_tunnels = self.failed_tunnels.update(
+            &membership.cloud,
+            membership.members.iter().map(|member| &member.assessed),
+            &self.chassis.status_or_default().failed_tunnels,
+            Instant::now(),
+        );
 
         let dns = &self.central.dns;
         ChassisFacts {
@@ -234,6 +243,7 @@ impl Run<'_> {
             pods: membership.pods.clone(),
             owned_elsewhere: membership.owned_elsewhere.clone(),
             unserved_ports,
+            failed_tunnels,
             daemons,
             nodes,
             gone,

@@ -1,9 +1,9 @@
 //! Holds a batch of gateway ports until the ovn-controllers at both ends are idle. Pure.
 //! The caller passes the current time.
 //!
-//! The release and the claim of a port race, and the ovn-controller that loses recomputes all of
-//! its flows. A batch that arrived meanwhile would be down for that long, and would provoke the
-//! next recompute. No database shows that work, so the agents are asked: the controller increments
+//! After the release or the claim of a port, an ovn-controller often recomputes all of its flows
+//! (see docs/measurements.md). A batch that arrived meanwhile would be down for that long, and cause
+//! the next one. No database shows that work, so the agents are asked: the controller increments
 //! `status.lifecycle.barrier`, and the agent copies it to `status.passedBarrier` once its
 //! ovn-controller responds promptly.
 //!

@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use ovn_chassis_api::conditions::{ConditionSpec, Explanation, Outcome, chassis, node};
 use ovn_chassis_api::lists::{format_count, format_name_list, truncate_text};
 use ovn_chassis_api::reason::{CentralReason, MaintenanceReason, MissingNodesReason, Reason};
-use ovn_chassis_api::{Change, DepartedNode, HoldReason, OVNChassisNode, ProbeState, UnservedPort};
+use ovn_chassis_api::{
+    Change, DepartedNode, FailedTunnel, HoldReason, OVNChassisNode, ProbeState, UnservedPort,
+};
 use ovn_chassis_runtime::k8s::cache::UnreadableObject;
 
 use super::pod_failures::PodFailures;
@@ -33,7 +35,7 @@ impl ChassisFacts<'_> {
             condition(chassis::OVS_READY, ovs),
             condition(chassis::CONTROLLER_READY, controller),
             self.health_condition(chassis::UPLINKS_READY),
-            self.health_condition(chassis::TUNNELS_READY),
+            self.tunnels_ready(),
             condition(chassis::GATEWAYS_READY, self.gateways_ready()),
             condition(chassis::MAINTENANCE_READY, maintenance),
         ];
@@ -230,6 +232,21 @@ impl ChassisFacts<'_> {
         let details = format_name_list(&failures);
         let message = format!("not ready on {} of {total}: {details}", failures.len());
         condition(type_, Err(("NodesUnhealthy", message)))
+    }
+
+    /// Names the single tunnels that have failed, followed by the nodes that have lost all.
+    fn tunnels_ready(&self) -> ConditionSpec {
+        let nodes = self.health_condition(chassis::TUNNELS_READY);
+        if self.failed_tunnels.is_empty() {
+            return nodes;
+        }
+
+        let tunnels = Vec::from_iter(self.failed_tunnels.iter().map(FailedTunnel::describe));
+        let mut message = format_name_list(&tunnels);
+        if !nodes.status {
+            message = format!("{message}; {}", nodes.message);
+        }
+        condition(chassis::TUNNELS_READY, Err(("TunnelFailed", message)))
     }
 
     /// Describes why a node's daemon is not ready, or returns `None` if it is.

@@ -5,6 +5,7 @@ mod conditions;
 pub mod output;
 mod pod_failures;
 pub mod suspension;
+pub mod tunnels;
 mod versions;
 
 use std::collections::BTreeMap;
@@ -16,8 +17,8 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use ovn_chassis_api::conditions::{Explanation, Outcome, chassis, set_condition};
 use ovn_chassis_api::reason::{CentralReason, RolloutReason};
 use ovn_chassis_api::{
-    DepartedNode, NodePhase, NodeRecord, OVNChassis, OVNChassisNode, OVNChassisStatus, Role,
-    UnservedPorts,
+    DepartedNode, FailedTunnel, NodePhase, NodeRecord, OVNChassis, OVNChassisNode,
+    OVNChassisStatus, Role, UnservedPorts,
 };
 use ovn_chassis_runtime::k8s::cache::UnreadableObject;
 use ovn_chassis_runtime::k8s::pods;
@@ -57,6 +58,7 @@ pub struct ChassisFacts<'a> {
     /// By node name. A node that has only just got its OVNChassisNode has no entry.
     pub health: BTreeMap<&'a str, &'a Assessment>,
     pub unserved_ports: Option<UnservedPorts>,
+    pub failed_tunnels: Vec<FailedTunnel>,
     pub daemons: DaemonReport,
 }
 
@@ -178,6 +180,7 @@ pub fn render(
         conditions,
         departed,
         unserved_ports: facts.unserved_ports.clone(),
+        failed_tunnels: facts.failed_tunnels.clone(),
         rollout: stored.rollout.clone(),
     }
 }

@@ -252,6 +252,21 @@ pub fn check_blame(world: &World) -> Result<(), String> {
     }
 }
 
+/// Checks that no reboot, restart or rollout is reported as the failure of a tunnel.
+pub fn check_tunnels(world: &World) -> Result<(), String> {
+    for tunnel in &world.chassis.status_or_default().failed_tunnels {
+        let is_real = world.machines.iter().any(|machine| {
+            let is_end =
+                [&tunnel.node, &tunnel.peer].contains(&&machine.chassis_node.spec.node_name);
+            is_end && machine.cut_at >= world.second - SILENCE_SECONDS
+        });
+        if !is_real {
+            return Err(format!("false alarm: {}", tunnel.describe()));
+        }
+    }
+    Ok(())
+}
+
 /// A probe failure ends with an answer, or when its witnesses report that they get none either.
 fn is_recovery_hidden(world: &World, machine: &Machine) -> bool {
     let Some(failure) = machine.chassis_node.probe_failure(NETWORK) else {

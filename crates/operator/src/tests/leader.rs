@@ -13,6 +13,7 @@ use ovn_chassis_controller::gateway::gate::Survey;
 use ovn_chassis_controller::gateway::placement::{self, Now, PlacementState};
 use ovn_chassis_controller::gateway::plans::Source;
 use ovn_chassis_controller::health::{Evidence, assess};
+use ovn_chassis_controller::status::tunnels;
 use ovn_chassis_ovn::indexed::NotSynced;
 use ovn_chassis_ovn::northbound::{GatewayIndex, PhysicalNetworks};
 use ovn_chassis_ovn::southbound::ChassisIndex;
@@ -60,6 +61,11 @@ impl View<'_> {
             }),
         }
     }
+}
+
+fn monotonic_time(world: &World) -> Instant {
+    static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
+    *EPOCH + Duration::from_secs(world.second.unsigned_abs())
 }
 
 fn index_of(id: &SystemId) -> usize {
@@ -114,6 +120,7 @@ struct NodeState {
 pub struct Leader {
     started_at: i64,
     nodes: [NodeState; GATEWAYS],
+    tunnels: tunnels::Tracker,
 }
 
 impl Leader {
@@ -133,6 +140,7 @@ impl Leader {
         world.has_changed |= age == 0;
         if age % RESYNC_SECONDS == 0 {
             self.reconcile_chassis(world, monitor)?;
+            self.report_tunnels(world);
         }
 
         for _ in 0..MAX_ROUNDS {
@@ -158,6 +166,18 @@ impl Leader {
     fn view<'a>(&self, world: &'a World) -> View<'a> {
         let started_at = self.started_at;
         View { world, started_at }
+    }
+
+    fn report_tunnels(&mut self, world: &mut World) {
+        let cloud = self.view(world);
+        let gateways = Vec::from_iter((0..GATEWAYS).map(|index| cloud.assess(index)));
+        let stored = &world.chassis.status_or_default().failed_tunnels;
+        let now = monotonic_time(world);
+        let failed = self.tunnels.update(&cloud, gateways.iter(), stored, now);
+        if failed != *stored {
+            let chassis = Arc::make_mut(&mut world.chassis);
+            chassis.status.get_or_insert_default().failed_tunnels = failed;
+        }
     }
 
     fn reconcile_chassis(&self, world: &mut World, monitor: &Monitor) -> Result<(), String> {
@@ -249,10 +269,9 @@ impl Leader {
         monitor: &mut Monitor,
         index: usize,
     ) -> Result<(), String> {
-        static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
         let now = Now {
             wall: world.now(),
-            monotonic: *EPOCH + Duration::from_secs(world.second.unsigned_abs()),
+            monotonic: monotonic_time(world),
         };
         let id = system_id(index);
         let cloud = self.view(world);

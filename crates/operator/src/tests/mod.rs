@@ -74,6 +74,7 @@ impl Simulation {
         self.world.tick();
         self.leader.run(&mut self.world, &mut self.monitor)?;
         invariants::check_blame(&self.world)?;
+        invariants::check_tunnels(&self.world)?;
         self.monitor.check_ports(&self.world)
     }
 

@@ -7,7 +7,7 @@ use rstest::rstest;
 
 use super::database::Databases;
 use super::leader::BUDGET_SECONDS;
-use super::world::{Fault, GATEWAYS, NODES, Request};
+use super::world::{FAR_NODE, Fault, GATEWAYS, NODES, Request};
 use super::{Event, Simulation};
 
 /// Outlasts each of these histories.
@@ -25,6 +25,11 @@ impl Simulation {
 
     fn phase(&self, node: usize) -> NodePhase {
         self.world.machines[node].chassis_node.phase()
+    }
+
+    fn failed_tunnels(&self) -> Vec<String> {
+        let tunnels = self.world.chassis.status_or_default().failed_tunnels.iter();
+        tunnels.map(|tunnel| tunnel.describe()).collect()
     }
 
     fn count_ports(&self, node: usize) -> usize {
@@ -508,4 +513,50 @@ fn probe_failure_ends_when_its_witness_loses_the_uplink() {
         (0, Event::RouterDown(200)),
     ];
     Simulation::default().run(&history).unwrap();
+}
+
+#[test]
+fn lost_route_is_reported_beside_a_dead_node() {
+    let mut simulation = Simulation::default();
+    simulation.apply(&Event::Fail(GATEWAYS, Fault::Power, FOREVER));
+    simulation.apply(&Event::Fail(0, Fault::Route, 200));
+    simulation.wait(100);
+    let expected = ["the tunnel between n00 and n28 is down"];
+    assert_eq!(simulation.failed_tunnels(), expected);
+
+    simulation.apply(&Event::NewLeader);
+    simulation.apply(&Event::Restart(FAR_NODE));
+    simulation.wait(20);
+    assert_eq!(simulation.failed_tunnels(), expected);
+    assert_eq!(simulation.host(), Some(0));
+
+    simulation.wait(100);
+    assert!(simulation.failed_tunnels().is_empty());
+}
+
+#[rstest]
+fn reboot_is_no_failed_tunnel(
+    #[values(0, FAR_NODE)] node: usize,
+    #[values(30, 60, 300)] seconds: i64,
+) {
+    let mut simulation = Simulation::default();
+    simulation.apply(&Event::Fail(node, Fault::Power, seconds));
+    for _ in 0..seconds + 100 {
+        simulation.wait(1);
+        assert!(simulation.failed_tunnels().is_empty());
+    }
+}
+
+#[test]
+fn invalid_foreign_address_does_not_prevent_a_park() {
+    let mut simulation = Simulation::default();
+    for gateway in 0..GATEWAYS {
+        simulation.apply(&Event::Fail(gateway, Fault::ForeignTunnel, FOREVER));
+    }
+    simulation.wait(100);
+    assert_eq!(simulation.failed_tunnels().len(), GATEWAYS);
+
+    simulation.apply(&Event::Ask(0, Request::Park));
+    simulation.wait(10);
+    assert_eq!(simulation.host(), Some(1));
 }

@@ -12,7 +12,9 @@ use kube::ResourceExt;
 use ovn_chassis_api::conditions::{ConditionSpec, node as types, set_condition};
 use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::names::{PARK_ANNOTATION, PARK_FORCED};
-use ovn_chassis_api::{OVNChassis, OVNChassisNode, ProbeState, ProbeStatus, UpdateStep};
+use ovn_chassis_api::{
+    OVNChassis, OVNChassisNode, ProbeState, ProbeStatus, UnreachablePeer, UpdateStep,
+};
 use ovn_chassis_controller::fixtures::{pod, time};
 use ovn_chassis_runtime::k8s::pods::{PodView, Unready};
 use serde_json::{from_value, json};
@@ -25,6 +27,8 @@ use crate::rollout::update::PodAction;
 /// The first nodes are the gateways.
 pub const GATEWAYS: usize = 5;
 pub const NODES: usize = 29;
+pub const FAR_NODE: usize = NODES - 1;
+pub const FOREIGN_CHASSIS: &str = "odd";
 /// The most seconds by which a report is late.
 pub const MAX_LAG: i64 = 3;
 const RESTART_SECONDS: i64 = 6;
@@ -45,6 +49,10 @@ pub enum Fault {
     /// Its switch drops all frames, but keeps the carrier.
     Switch,
     Tunnels,
+    /// It has no route to the compute node [`FAR_NODE`].
+    Route,
+    /// It cannot create the tunnel to [`FOREIGN_CHASSIS`].
+    ForeignTunnel,
     /// `br-int` is empty, but BFD works.
     NoFlows,
     /// ovn-controller hangs.
@@ -59,7 +67,7 @@ pub enum Fault {
     Interface,
 }
 
-pub const FAULTS: [Fault; 12] = {
+pub const FAULTS: [Fault; 14] = {
     use Fault::*;
     [
         Power,
@@ -68,6 +76,8 @@ pub const FAULTS: [Fault; 12] = {
         UnusedUplink,
         Switch,
         Tunnels,
+        Route,
+        ForeignTunnel,
         NoFlows,
         Hung,
         Paused,
@@ -121,6 +131,8 @@ pub struct Machine {
     pub silent_at: i64,
     /// The last second in which a fault kept it from following.
     pub stuck_at: i64,
+    /// The last second in which it had a fault of its tunnels.
+    pub cut_at: i64,
     pub lag: i64,
     report_at: Option<i64>,
     heartbeat_at: i64,
@@ -164,6 +176,7 @@ impl Machine {
             changed_at: -100,
             silent_at: -100,
             stuck_at: -100,
+            cut_at: -100,
             lag: 0,
             report_at: None,
             heartbeat_at: 0,
@@ -262,6 +275,9 @@ impl Machine {
         }
         if self.has(&[Fault::Hung, Fault::Paused, Fault::NoFlows]) {
             self.stuck_at = second;
+        }
+        if self.has(&[Fault::Tunnels, Fault::Route, Fault::ForeignTunnel]) {
+            self.cut_at = second;
         }
 
         if let Some(age) = self.age_of(Fault::Power, second) {
@@ -477,7 +493,38 @@ impl World {
             machine.run_probe(self.second, self.second >= self.router_up_at);
             self.has_changed |= machine.run_agent(self.second);
         }
+        let dead = Vec::from_iter((0..NODES).filter(|node| !self.machines[*node].is_alive()));
+        for gateway in 0..GATEWAYS {
+            self.report_peers(gateway, &dead);
+        }
         self.run_ovn();
+    }
+
+    /// Lets a gateway report its failed tunnels at once, which a real agent does after ten seconds.
+    fn report_peers(&mut self, gateway: usize, dead: &[usize]) {
+        let machine = &self.machines[gateway];
+        let mut down = match machine.is_alive() {
+            true => dead.to_vec(),
+            false => Vec::from_iter((0..NODES).filter(|peer| *peer != gateway)),
+        };
+        if machine.has(&[Fault::Route]) && !down.contains(&FAR_NODE) {
+            down.push(FAR_NODE);
+        }
+
+        let mut peers = Vec::from_iter(down.into_iter().map(|peer| UnreachablePeer {
+            system_id: system_id(peer).to_string(),
+            error: None,
+        }));
+        if machine.has(&[Fault::ForeignTunnel]) {
+            peers.push(UnreachablePeer {
+                system_id: FOREIGN_CHASSIS.to_owned(),
+                error: Some("bad address".to_owned()),
+            });
+        }
+
+        if machine.can_report() && machine.chassis_node.unreachable_peers() != peers {
+            self.machines[gateway].status().unreachable_peers = peers;
+        }
     }
 
     fn run_flood(&mut self) {
