@@ -30,7 +30,7 @@ pub struct ControllerArgs {
     /// the pull policy and pull secrets.
     #[arg(long)]
     pub image: Option<String>,
-    /// Seconds that a Job may run before it fails. A planned move of gateway ports may take four
+    /// Seconds without progress until a Job fails. A planned move of gateway ports may take four
     /// fifths of this time.
     #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(i64).range(1..=86_400))]
     pub job_deadline_seconds: i64,
