@@ -126,7 +126,7 @@ ensure_gateways() {
   done
   set_gateway_chassis "$@"
   eventually $((90 + ROUTERS)) "the gateways are $*" gateways_match "$@"
-  eventually 90 'the BFD sessions are up' bfd_sessions_up "$@"
+  eventually $((90 + ROUTERS)) 'the BFD sessions are up' bfd_sessions_up "$@"
   sleep "${GATEWAY_SETTLE_S:-5}"
   eventually 60 "the gateways are still $*" gateways_match "$@"
 }

@@ -21,6 +21,8 @@ install_daemons() {
   eventually 480 'the daemons are running' all_nodes_ready
   for node in $LAB_NODES; do
     set_uplink "$node" "$UPLINK"
+    # OVN 26.03.1 leaves this key set on a gateway, and does not always clear it after a restart.
+    guest-exec -n "$node" 'ovs-vsctl --timeout=60 remove open . other_config flow-restore-wait'
   done
 }
 
