@@ -210,6 +210,7 @@ fn truncate_strings(value: &mut Value, max_bytes: usize) {
             for (name, field) in fields {
                 match name.as_str() {
                     "message" => truncate_strings(field, MAX_STATUS_STRING_LENGTH),
+                    "versions" => truncate_strings(field, MAX_STATUS_NAME_LENGTH),
                     _ => truncate_strings(field, max_bytes),
                 }
             }
@@ -221,7 +222,7 @@ fn truncate_strings(value: &mut Value, max_bytes: usize) {
 #[cfg(test)]
 mod tests {
     use k8s_openapi::jiff::Timestamp;
-    use ovn_chassis_api::Lifecycle;
+    use ovn_chassis_api::{Lifecycle, NodeVersions};
     use rstest::rstest;
 
     use super::*;
@@ -333,6 +334,17 @@ mod tests {
         let first = plan(report(false, &long), "a", None, 10).unwrap();
         assert_eq!(first.conditions[0].message.len(), MAX_STATUS_STRING_LENGTH);
         assert_eq!(plan(report(false, &long), "a", Some(&first), 20), None);
+    }
+
+    #[test]
+    fn truncates_versions() {
+        let mut report = report(true, "m");
+        report.status.versions = Some(NodeVersions {
+            ovs: Some("x".repeat(1000)),
+            ..Default::default()
+        });
+        let versions = plan(report, "a", None, 10).unwrap().versions.unwrap();
+        assert_eq!(versions.ovs.unwrap().len(), MAX_STATUS_NAME_LENGTH);
     }
 
     #[test]

@@ -15,6 +15,7 @@ const ROOT_ORDER: &[&str] = &["ovs", "host", "hook", "agent", "cli", "main"];
 /// The modules of the controller. Each may use only those before it.
 const CONTROLLER_ORDER: &[&str] = &[
     "args",
+    "debounce",
     "health",
     "databases",
     "resources",

@@ -27,6 +27,7 @@ pub mod central;
 mod chassis;
 pub mod context;
 mod databases;
+mod debounce;
 pub mod drain;
 mod external;
 #[cfg(any(test, feature = "fixtures"))]

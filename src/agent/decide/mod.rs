@@ -4,12 +4,9 @@
 mod inputs;
 
 use ovn_chassis_api::conditions::{ConditionSpec, node};
-use ovn_chassis_api::lists::truncate_text;
 use ovn_chassis_api::reason::NodeReason;
 use ovn_chassis_api::versions::BUILD_VERSION;
-use ovn_chassis_api::{
-    MAX_STATUS_NAME_LENGTH, NodeVersions, OVNChassisNodeStatus, ObservedSettings,
-};
+use ovn_chassis_api::{NodeVersions, OVNChassisNodeStatus, ObservedSettings};
 
 use super::observe::database::LocalDatabase;
 use crate::agent::apply::record::Record;
@@ -145,14 +142,13 @@ fn observed_status(inputs: &Inputs) -> OVNChassisNodeStatus {
         Ok(version) => Some(version.clone()),
         Err(_) => database.and_then(|database| database.ovs_version.clone()),
     };
-    let shorten = |version: &str| truncate_text(version, MAX_STATUS_NAME_LENGTH);
 
     let mut status = OVNChassisNodeStatus {
         observed: database
             .map(|database| observed_settings(database, snapshot.system_id_file.as_deref())),
         versions: Some(NodeVersions {
-            ovs: ovs_version.as_deref().map(shorten),
-            ovn: snapshot.probes.ovn_version.as_deref().map(shorten),
+            ovs: ovs_version,
+            ovn: snapshot.probes.ovn_version.clone(),
             agent: Some(BUILD_VERSION.clone()),
         }),
         revision: inputs.verifier.status(),

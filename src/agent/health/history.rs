@@ -73,8 +73,8 @@ impl HealthHistory {
             return networks_due_at;
         }
 
-        let sessions = links.count_sessions();
-        let tunnels_due_at = self.tunnels.update(&sessions, &snapshot.chassis_node, now);
+        let sessions = &links.bfd_sessions;
+        let tunnels_due_at = self.tunnels.update(sessions, &snapshot.chassis_node, now);
         let peers_due_at = match reports_peers {
             true => self.peers.update(database, links, now),
             false => None,

@@ -48,15 +48,15 @@ impl Tunnels {
         self.down_since = None;
     }
 
-    /// Records the number of sessions by state. Returns the time at which to report a failure.
+    /// Records the BFD state of each tunnel. Returns the time at which to report a failure.
     pub(super) fn update(
         &mut self,
-        sessions: &BTreeMap<String, usize>,
+        sessions: &BTreeMap<String, String>,
         chassis_node: &OVNChassisNode,
         now: Instant,
     ) -> Option<Instant> {
-        let total: usize = sessions.values().sum();
-        if total < MIN_SESSIONS || sessions.contains_key("up") {
+        let total = sessions.len();
+        if total < MIN_SESSIONS || sessions.values().any(|state| state == "up") {
             *self = Self {
                 was_up: total >= MIN_SESSIONS,
                 ..Self::default()
@@ -65,8 +65,10 @@ impl Tunnels {
         }
         self.has_gateway_rows = chassis_node.lifecycle().placement.has_gateway_rows;
 
-        let unknown = sessions.get(UNKNOWN_BFD_STATE).copied().unwrap_or_default();
-        if total - unknown < MIN_SESSIONS {
+        let known = sessions
+            .values()
+            .filter(|state| *state != UNKNOWN_BFD_STATE);
+        if known.count() < MIN_SESSIONS {
             self.down_since = None;
             return None;
         }

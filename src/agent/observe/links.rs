@@ -47,9 +47,12 @@ impl Links {
     pub fn count_sessions(&self) -> BTreeMap<String, usize> {
         let mut counts = BTreeMap::new();
         for state in self.bfd_sessions.values() {
-            *counts.entry(state.clone()).or_default() += 1;
+            *counts.entry(state).or_default() += 1;
         }
         counts
+            .into_iter()
+            .map(|(state, count)| (state.clone(), count))
+            .collect()
     }
 
     /// Whether the bridge exists, and OVN has connected it to the integration bridge.

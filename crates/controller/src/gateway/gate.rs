@@ -130,9 +130,9 @@ impl Gate {
             return Clearance::Blocked(obstacle);
         }
 
-        let mut gateways = hosts.iter().chain(read_destinations(cloud, batch));
+        let destinations = read_destinations(cloud, batch);
         let is_restarting = |id| cloud.node(id).is_some_and(|node| node.health.is_restarting);
-        let has_restart = gateways.any(is_restarting);
+        let has_restart = hosts.iter().chain(destinations).any(is_restarting);
         if self.await_gateways(has_restart, now) || self.await_restarts(&survey, budget) {
             self.barrier.invalidate();
             return Clearance::Restarts(survey.restarting);
@@ -142,7 +142,7 @@ impl Gate {
         }
 
         let changes = batch.steps.iter().flat_map(|step| &step.changes);
-        let mut ends = hosts.clone();
+        let mut ends = hosts;
         ends.extend(changes.map(|change| change.old.chassis.clone()));
         let passed = read_passed_barriers(cloud, ends);
         match self.barrier.check(&passed, budget.wait_limit(), now) {

@@ -1,7 +1,7 @@
 //! Finds the gateway ports that carry no traffic: those that are bound nowhere, or to a node that
 //! does not forward. Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Instant;
 
 use ovn_chassis_api::ids::SystemId;
@@ -12,6 +12,7 @@ use super::cloud::{AssessedNode, Cloud};
 use super::networks;
 use super::pace::CLAIM_TIMEOUT;
 use super::successors::is_cut_off;
+use crate::debounce::Debounce;
 
 /// The `maxItems` of `status.unservedPorts.ports`.
 const MAX_LISTED_PORTS: usize = 256;
@@ -20,7 +21,7 @@ const MAX_LISTED_PORTS: usize = 256;
 /// reported only once a gateway should have claimed it.
 #[derive(Debug, Default)]
 pub struct Tracker {
-    since: BTreeMap<String, Instant>,
+    debounce: Debounce<String>,
 }
 
 impl Tracker {
@@ -38,21 +39,18 @@ impl Tracker {
             let id = SystemId::new(node.chassis_node.spec.system_id.as_ref()?);
             Some((id, node))
         });
-        let Ok(mut ports) = find_ports(cloud, &nodes.collect()) else {
+        let Ok(ports) = find_ports(cloud, &nodes.collect()) else {
             return stored.cloned();
         };
 
-        let previous = std::mem::take(&mut self.since);
+        let by_name = ports.into_iter().map(|port| (port.name.clone(), port));
         let listed = stored.iter().flat_map(|stored| &stored.ports);
-        let listed: BTreeSet<_> = listed.map(|port| &port.name).collect();
-        ports.retain(|port| {
-            let since = previous.get(&port.name).copied().unwrap_or(now);
-            self.since.insert(port.name.clone(), since);
-            now >= since + CLAIM_TIMEOUT.get() || listed.contains(&port.name)
-        });
+        let listed = listed.map(|port| port.name.clone()).collect();
+        let delay = CLAIM_TIMEOUT.get();
+        let mut ports = self.debounce.update(by_name.collect(), &listed, delay, now);
 
         let count = i32::try_from(ports.len()).unwrap_or(i32::MAX);
-        ports.sort_by(|a, b| (a.foreign, &a.name).cmp(&(b.foreign, &b.name)));
+        ports.sort_by_key(|port| port.foreign);
         ports.truncate(MAX_LISTED_PORTS);
         (count > 0).then_some(UnservedPorts { count, ports })
     }

@@ -8,6 +8,7 @@ use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::{FailedTunnel, MAX_FAILED_TUNNELS, Role};
 use ovn_chassis_runtime::k8s::nodes::is_not_ready;
 
+use crate::debounce::Debounce;
 use crate::gateway::cloud::{AssessedNode, Cloud};
 use crate::health::RESTART_GRACE_PERIOD;
 
@@ -20,7 +21,7 @@ type Ends = [String; 2];
 /// (`--node-monitor-grace-period`). A failure therefore counts only once it outlasts a restart.
 #[derive(Debug, Default)]
 pub struct Tracker {
-    since: BTreeMap<Ends, Instant>,
+    debounce: Debounce<Ends>,
 }
 
 impl Tracker {
@@ -44,15 +45,10 @@ impl Tracker {
                 *known = tunnel;
             }
         }
-        self.since.retain(|ends, _| failures.contains_key(ends));
-
-        failures.retain(|ends, _| {
-            let since = *self.since.entry(ends.clone()).or_insert(now);
-            now >= since + RESTART_GRACE_PERIOD.get() || listed.contains(ends)
-        });
+        let delay = RESTART_GRACE_PERIOD.get();
+        let mut tunnels = self.debounce.update(failures, &listed, delay, now);
 
         // Every gateway reports the same invalid address. That must not hide other failures.
-        let mut tunnels: Vec<_> = failures.into_values().collect();
         tunnels.sort_by_key(|tunnel| tunnel.error.is_some());
         tunnels.truncate(MAX_FAILED_TUNNELS);
         tunnels
