@@ -16,8 +16,8 @@ RUN_BENCHMARK = $(CARGO_BENCHMARK) --test process -- --ignored --nocapture
 SCRIPTS = $(shell git grep -lE '^.!/.*(bash|sh)$$' -- .ci benches hooks release tests ':!*.rs' ':!*.md')
 
 .PHONY: help demo test test-smoke test-full test-unit test-integration test-e2e test-neutron chaos \
-	model model-large fuzz bench bench-handover bench-packet-loss bench-memory scale lint golden \
-	release pin packages tools image lab-up lab-down lab-kubectl
+	model model-large fuzz bench bench-handover bench-transfer bench-packet-loss bench-memory scale \
+	lint golden release pin packages tools image lab-up lab-down lab-kubectl
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "%-18s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -57,9 +57,10 @@ model-large: ## Report how rollouts end on 1,000 simulated nodes (N=100 seeds)
 	MODEL_SEEDS=$(or $(N),100) cargo test --locked -p ovn-chassis-operator --lib \
 		--config profile.dev.package.ovn-chassis-operator.opt-level=2 -- --nocapture large_cloud::outcomes
 
-fuzz: ## Fuzz each parser of foreign input within 1 GiB of memory (DURATION=300 seconds each)
+fuzz: packages ## Fuzz each parser of foreign input within 1 GiB of memory (DURATION=300 seconds each)
 	FUZZ_SECONDS=$(or $(DURATION),300) $(CARGO_TEST) --lib \
-		--config "target.'cfg(unix)'.runner=['prlimit', '--data=1073741824']" -- --nocapture fuzz_
+		--config "target.'cfg(unix)'.runner=['prlimit', '--data=1073741824']" -- \
+		--include-ignored --nocapture fuzz_
 
 bench: packages tools ## Compare the duration of a drain with ovn-nbctl and ovn-sbctl
 	tests/lab/optimized-cargo bench --bench database
@@ -70,6 +71,11 @@ bench-handover: packages tools ## Measure the time without new flows (FLOWS=, TU
 	tests/lab/build-binary
 	source tests/lab/settings.bash && \
 		$(CARGO_BENCHMARK) --test agent -- --ignored --nocapture handover_time::
+
+bench-transfer: packages tools ## Measure a transfer of 100,000 connections between two agents
+	tests/lab/build-binary
+	source tests/lab/settings.bash && \
+		$(CARGO_BENCHMARK) --test agent -- --ignored --nocapture transfers::
 
 bench-packet-loss: ## Measure packet loss (EVENTS=, STRATEGIES=, IMAGES=, N=3)
 	@benches/packet-loss/run

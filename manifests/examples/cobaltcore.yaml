@@ -29,3 +29,6 @@ spec:
     # interface: eth1
     # The upstream router. A gateway that gets no answer from it loses its ports to one that does.
     # probe: {address: 203.0.113.1}
+  drain:
+    # Keeps NAT connections alive when gateway ports move. Allow TCP 9479 between the gateways.
+    transferConnections: true

@@ -41,3 +41,6 @@ spec:
     podLabels:
       application: ovn
       component: ovn-controller
+  drain:
+    # Keeps NAT connections alive when gateway ports move. Allow TCP 9479 between the gateways.
+    transferConnections: true

@@ -35,3 +35,5 @@ spec:
   drain:
     # `kubectl drain` also moves gateway traffic off the node.
     onCordon: MoveGateways
+    # Keeps NAT connections alive when gateway ports move. Allow TCP 9479 between the gateways.
+    transferConnections: true

@@ -28,3 +28,6 @@ spec:
   # A certificate that grants access to the Southbound database only. By default, the nodes use the
   # central's certificate (see docs/security.md).
   # nodeClientSecretName: ovn-node-client
+  drain:
+    # Keeps NAT connections alive when gateway ports move. Allow TCP 9479 between the gateways.
+    transferConnections: true

@@ -30,7 +30,8 @@ spec:
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
         - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
         - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
-        securityContext: {runAsUser: 0, capabilities: {drop: [ALL], add: [DAC_OVERRIDE, NET_RAW]}}
+        # NET_ADMIN is only for spec.drain.transferConnections.
+        securityContext: {runAsUser: 0, capabilities: {drop: [ALL], add: [DAC_OVERRIDE, NET_ADMIN, NET_RAW]}}
         resources: {requests: {cpu: 10m, memory: 16Mi}}
         volumeMounts:
         - {name: run-openvswitch, mountPath: /run/openvswitch}

@@ -25,3 +25,6 @@ spec:
     bridge: br-ex
     # The upstream router. A gateway that gets no answer from it loses its ports to one that does.
     # probe: {address: 203.0.113.1}
+  drain:
+    # Keeps NAT connections alive when gateway ports move. Allow TCP 9479 between the gateways.
+    transferConnections: true

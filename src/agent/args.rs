@@ -1,6 +1,7 @@
 //! Command-line flags and environment variables of the agent.
 
 use std::net::SocketAddr;
+use std::num::NonZeroU16;
 use std::path::PathBuf;
 
 use ovn_chassis_api::names::DEFAULT_DATABASE_DIRECTORY;
@@ -74,6 +75,15 @@ pub struct AgentArgs {
         value_name = "IP:PORT"
     )]
     pub(super) metrics_addr: SocketAddr,
+    /// TCP port on which a gateway sends connections to its successors
+    /// (spec.drain.transferConnections)
+    #[arg(
+        long,
+        env = "OVN_CHASSIS_TRANSFER_PORT",
+        default_value = "9479",
+        value_name = "PORT"
+    )]
+    pub(super) transfer_port: NonZeroU16,
 }
 
 impl AgentArgs {

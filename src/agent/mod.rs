@@ -25,6 +25,7 @@ mod reconcile;
 mod report;
 mod restart;
 mod state_file;
+mod transfers;
 mod uplinks;
 mod verdict;
 mod verification;

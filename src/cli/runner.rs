@@ -181,6 +181,7 @@ impl Runner {
         let cluster = &self.cluster;
         let initial = view.clone();
         let name = &initial.name;
+        let mut last_transfer = initial.lifecycle().placement.last_transfer;
         let namespace = view.chassis.namespace().unwrap_or_default();
 
         let chassis_name = view.chassis.name_any();
@@ -206,6 +207,13 @@ impl Runner {
                 continue;
             }
 
+            if let Some(summary) = view.lifecycle().placement.last_transfer
+                && summary.is_complete()
+                && last_transfer.as_ref() != Some(&summary)
+            {
+                print_line(&format_progress(name, &summary.to_string()));
+                last_transfer = Some(summary);
+            }
             match progress::check(goal, view, &initial, force)? {
                 Progress::Pending(message) => self.report_progress(name, &message),
                 Progress::Done => return Ok(()),

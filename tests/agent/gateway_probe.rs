@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use crate::fixture::{Fixture, NODE};
-use test_support::network::{Device, Router};
+use test_support::network::{Device, Namespace};
 use test_support::world::DEFAULT_TIMEOUT;
 use test_support::{poll_until, poll_until_true};
 
@@ -30,7 +30,7 @@ fn wait_for_state(fixture: &Fixture, state: &str) {
 #[test]
 fn arp_leaves_no_trace() {
     let _uplink = Device::veth("oct-arp");
-    let router = Router::behind("oct-arp");
+    let router = Namespace::behind("oct-arp");
     router.ip("address add 192.0.2.1/24 dev eth0");
     let fixture = Fixture::applied("agent-arp");
     let _vswitchd = fixture.world.node(NODE).start_vswitchd();
@@ -62,7 +62,7 @@ fn arp_leaves_no_trace() {
 #[test]
 fn solicitations_let_a_router_start() {
     let _uplink = Device::veth("oct-ndp");
-    let router = Router::behind("oct-ndp");
+    let router = Namespace::behind("oct-ndp");
     let fixture = Fixture::applied("agent-ndp");
     let _vswitchd = fixture.world.node(NODE).start_vswitchd();
     configure(&fixture, "oct-ndp", "2001:db8::ab:cdef");

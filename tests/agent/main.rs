@@ -21,6 +21,7 @@ mod restarts;
 mod revisions;
 mod settings;
 mod shared_host;
+mod transfers;
 mod tunnels;
 mod two_agents;
 mod uplinks;

@@ -262,6 +262,23 @@ assert_loss() {
   [ -z "$exceeded" ] || fail "too many packets were lost, or too few were sent:$exceeded"
 }
 
+# open_connections KIND=COUNT...: holds idle connections through the gateway until the test ends.
+open_connections() {
+  defer stop_connections
+  start_connections
+  connections open "$@"
+  assert_connections_work
+}
+
+assert_connections_work() {
+  local result kind
+  result=$(connections check 60) || fail "$result"
+  for kind in $result; do
+    [[ $kind = *"=${kind#*/}/"* ]] || fail "some connections do not work: $result"
+  done
+  echo "ok: all connections work: $result"
+}
+
 # start_ping NETNS ADDRESS INTERVAL_US: pings from a network namespace of the guest until stop_ping.
 start_ping() {
   guest-exec "

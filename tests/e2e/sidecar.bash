@@ -6,12 +6,16 @@ source "$REPO/benches/packet-loss/strategies/sidecar.bash"
 
 assert_park_keeps_traffic() {
   start_flows 'east-west:vm1>vm2' 'north-south:vm3>outside'
+  open_connections download=2 remapped=2
 
   ovn-chassis park node-a
+  assert_connections_work
+  connections open download=2 remapped=2
   assert_output 'node-b hosts the port' "$(chassis_uuid node-b)" active_chassis
   ovn-chassis unpark node-a
   wait_for_recovery
 
+  assert_connections_work
   assert_loss east-west=0 "north-south=$MAX_PLANNED_LOSS"
 }
 

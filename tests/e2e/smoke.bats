@@ -56,9 +56,11 @@ assert_only_removed() {
 
 @test "handover of Open vSwitch keeps traffic flowing" {
   start_flows 'east-west:vm1>vm2' 'north-south:vm3>outside' 'ping-only:vm2>vm3'
+  open_connections download=2 remapped=2
 
   restart_daemonsets ovs
 
+  assert_connections_work
   assert_loss east-west=0 "north-south=$MAX_PLANNED_LOSS" "ping-only=$MAX_ARP_LOSS"
 }
 
@@ -78,11 +80,13 @@ assert_only_removed() {
 
 @test "drain by the guide keeps traffic flowing" {
   start_flows 'east-west:vm2>vm3' 'north-south:vm3>outside'
+  open_connections download=2 remapped=2
   id=$(system_id node-a)
   snapshot before
 
   follow_guide
 
+  assert_connections_work
   assert_loss east-west=0 "north-south=$MAX_PLANNED_LOSS"
   assert_only_removed "$id"
 }

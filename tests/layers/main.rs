@@ -51,6 +51,7 @@ const AGENT_ORDER: &[&str] = &[
     "health",
     "gateway_probe",
     "barrier",
+    "transfers",
     "verification",
     "decide",
     "metrics",

@@ -58,5 +58,6 @@ mod scale;
 mod service_names;
 mod sidecar;
 mod system_id;
+mod transfers;
 mod validation;
 mod workload_protection;

@@ -18,4 +18,9 @@ park_and_unpark() {
   record unpark_s $((SECONDS - started))
 }
 
+if ((${ENTRIES:-0} > 0)); then
+  # shellcheck disable=SC2086 # a list
+  ensure_gateways $GATEWAYS
+  seed_entries "$ENTRIES"
+fi
 measure park_and_unpark

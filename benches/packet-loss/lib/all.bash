@@ -4,6 +4,7 @@
 BENCH=$REPO/benches/packet-loss
 
 source "$REPO/benches/packet-loss/lib/traffic.bash"
+source "$REPO/benches/packet-loss/lib/connections.bash"
 source "$REPO/benches/packet-loss/lib/gateways.bash"
 source "$REPO/benches/packet-loss/lib/rollout.bash"
 source "$REPO/benches/packet-loss/lib/faults.bash"

@@ -469,6 +469,12 @@ spec:
                     - Ignore
                     - MoveGateways
                     type: string
+                  transferConnections:
+                    description: |-
+                      Whether a planned move copies the NAT and load balancer connections of each router to its
+                      new gateway, so that they survive. Gateways then listen on TCP port 9479 during a move.
+                      Defaults to `false`.
+                    type: boolean
                 type: object
               encapCIDRs:
                 description: |-

@@ -385,6 +385,9 @@ spec:
                   The system-id under which the node registers. Unset until the agent has reported whether the
                   node already has one.
                 type: string
+              transferConnections:
+                description: "`spec.drain.transferConnections` of the OVNChassis."
+                type: boolean
               updates:
                 description: What has come of its latest updates.
                 properties:
@@ -718,6 +721,63 @@ spec:
                     required:
                     - doublings
                     type: object
+                  lastTransfer:
+                    description: >-
+                      What has become of the connections in the latest planned move or return of the
+                      node's ports.
+                    properties:
+                      completionTime:
+                        description: When the move ended. Unset while it is running.
+                        format: date-time
+                        type: string
+                      failures:
+                        description: The first occurrence of each problem.
+                        items:
+                          description: A problem between two gateways.
+                          properties:
+                            destination:
+                              description: Name of the new gateway.
+                              maxLength: 4096
+                              type: string
+                            reason:
+                              description: Machine-readable reason.
+                              enum:
+                              - NotOffered
+                              - BatchTooLarge
+                              - Unreachable
+                              - TimedOut
+                              - Interrupted
+                              - ConntrackUnavailable
+                              - ZoneMissing
+                              - TableFull
+                              - Conflict
+                              - UnsupportedProtocol
+                              type: string
+                            source:
+                              description: Name of the old gateway.
+                              maxLength: 4096
+                              type: string
+                          required:
+                          - destination
+                          - reason
+                          - source
+                          type: object
+                        maxItems: 64
+                        type: array
+                      missed:
+                        description: >-
+                          Number of those that they are known to lack. A transfer that fails cannot count
+                          them.
+                        format: int64
+                        type: integer
+                      transferred:
+                        description: Number of connections that the new gateways have got.
+                        format: int64
+                        type: integer
+                    required:
+                    - missed
+                    - transferred
+                    type: object
                   lastTransitionTime:
                     description: Time of the last phase change.
                     format: date-time
@@ -846,6 +906,53 @@ spec:
                     description: Number of gateway ports that are still bound to the node.
                     format: int32
                     type: integer
+                  transfers:
+                    description: The connections that the agent sends or receives, while gateway ports move.
+                    items:
+                      description: One end of a transfer. The agent runs it once.
+                      properties:
+                        action:
+                          description: |-
+                            `Send` on the old gateway. On the new one, `Replace` before the ports move, and `Add`
+                            afterwards, which keeps the entries that it has.
+                          enum:
+                          - Send
+                          - Replace
+                          - Add
+                          type: string
+                        address:
+                          description: "`IP:PORT` of the other end."
+                          maxLength: 4096
+                          type: string
+                        fingerprint:
+                          description: "`transferEndpoint.fingerprint` of the other end."
+                          maxLength: 4096
+                          type: string
+                        id:
+                          description: The same at both ends.
+                          maxLength: 4096
+                          type: string
+                        moveOf:
+                          description: The system-id of the node that is being drained or parked, or that returns.
+                          maxLength: 4096
+                          type: string
+                        routers:
+                          description: Names of the logical routers.
+                          items:
+                            maxLength: 4096
+                            type: string
+                          maxItems: 2000
+                          type: array
+                      required:
+                      - action
+                      - address
+                      - fingerprint
+                      - id
+                      - moveOf
+                      - routers
+                      type: object
+                    maxItems: 64
+                    type: array
                 type: object
               observed:
                 description: The settings in the node's local Open vSwitch database.
@@ -951,6 +1058,63 @@ spec:
                 - name
                 - state
                 type: object
+              transferEndpoint:
+                description: Set with `spec.transferConnections`, if the node may host gateway ports.
+                properties:
+                  fingerprint:
+                    description: SHA-256 of the agent's certificate. Its key exists only in the agent's memory.
+                    maxLength: 64
+                    type: string
+                  port:
+                    description: TCP port on `spec.nodeIP`. It is open only while the node has a `Send` transfer.
+                    format: int32
+                    type: integer
+                required:
+                - fingerprint
+                - port
+                type: object
+              transferResults:
+                description: >-
+                  The results of those `lifecycle.transfers` in which the node has received
+                  connections.
+                items:
+                  description: The result of a transfer at its receiving end.
+                  properties:
+                    id:
+                      description: The `id` of the transfer.
+                      maxLength: 12
+                      type: string
+                    missed:
+                      description: Number of those that it is known to lack.
+                      format: int32
+                      type: integer
+                    problem:
+                      description: The most serious problem. The agent's log has the details.
+                      enum:
+                      - NotOffered
+                      - BatchTooLarge
+                      - Unreachable
+                      - TimedOut
+                      - Interrupted
+                      - ConntrackUnavailable
+                      - ZoneMissing
+                      - TableFull
+                      - Conflict
+                      - UnsupportedProtocol
+                      - null
+                      maxLength: 256
+                      type: string
+                    transferred:
+                      description: Number of the sender's open connections that this node has now.
+                      format: int32
+                      type: integer
+                  required:
+                  - id
+                  - missed
+                  - transferred
+                  type: object
+                maxItems: 64
+                type: array
               unreachablePeers:
                 description: |-
                   The chassis to which a tunnel has not worked for ten seconds, if the node may host gateway

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod};
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use ovn_chassis_api::ids::SystemId;
-use ovn_chassis_api::{OVNCentral, OVNChassis, OVNChassisNode};
+use ovn_chassis_api::{OVNCentral, OVNChassis, OVNChassisNode, TransferSummary};
 use ovn_chassis_ovsdb::{ClientError, TlsMaterial};
 use ovn_chassis_runtime::k8s::cache::UnreadableObject;
 use ovn_chassis_runtime::k8s::{
@@ -75,6 +75,25 @@ pub struct Counters {
     pub drains: Histogram,
     pub node_updates: Counter,
     pub port_moves: Family<[(&'static str, &'static str); 1], Counter>,
+    pub connections: Family<[(&'static str, &'static str); 1], Counter>,
+    pub transfer_failures: Family<[(&'static str, &'static str); 1], Counter>,
+}
+
+impl Counters {
+    /// Counts the connections and the problems of one move.
+    pub fn count_transfer(&self, summary: &TransferSummary) {
+        for (outcome, count) in [
+            ("Transferred", summary.transferred),
+            ("Missed", summary.missed),
+        ] {
+            let counter = self.connections.get_or_create(&[("outcome", outcome)]);
+            counter.inc_by(count.unsigned_abs());
+        }
+        for failure in &summary.failures {
+            let labels = [("reason", failure.reason.into())];
+            self.transfer_failures.get_or_create(&labels).inc();
+        }
+    }
 }
 
 /// The in-memory state of one OVNChassis that both reconcilers use. A new leader rebuilds it.

@@ -79,6 +79,16 @@ impl ControllerMetrics {
                 "Rollout slots that nodes have released",
                 Counter::default(),
             ),
+            connections: metrics.add(
+                "controller_moved_connections",
+                "Connections in planned moves, by whether the new gateway has got them",
+                Family::default(),
+            ),
+            transfer_failures: metrics.add(
+                "controller_connection_transfer_failures",
+                "Planned moves that did not transfer all connections, by reason",
+                Family::default(),
+            ),
             port_moves: metrics.add(
                 "controller_gateway_port_moves",
                 "Gateway ports that the controller moved, by cause: drain, park, rollout, \

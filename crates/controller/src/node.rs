@@ -208,6 +208,10 @@ impl Iteration<'_> {
 
         let name = &self.observed.name;
         match next {
+            Next::Wait(_) if !self.observed.placement.assignments.is_empty() => {
+                objects::assign_transfers(ctx, &self.observed.placement.assignments).await?;
+                return Ok(Outcome::Changed);
+            }
             Next::Wait(_) if !self.observed.placement.unasked.is_empty() => {
                 self.request_barrier().await?;
                 return Ok(Outcome::Changed);
@@ -334,11 +338,14 @@ impl Iteration<'_> {
             ..stored.clone()
         };
         patch_lifecycle(ctx, &observed.chassis_node, lifecycle).await?;
-        self.publish_placement_events();
+        self.report_placement();
         Ok(true)
     }
 
-    fn publish_placement_events(&self) {
+    fn report_placement(&self) {
+        if let Some(summary) = report::new_transfer_summary(&self.observed) {
+            self.ctx.counters.count_transfer(summary);
+        }
         for event in report::placement_events(&self.observed) {
             let chassis = reference(&*self.observed.chassis);
             self.ctx.events.publish_later(chassis, event);
@@ -404,7 +411,7 @@ impl Iteration<'_> {
             }
         }
         patch_lifecycle(self.ctx, &observed.chassis_node, transition.lifecycle).await?;
-        self.publish_placement_events();
+        self.report_placement();
         fail_point("phase-stored");
 
         self.record_transition(next);

@@ -43,8 +43,10 @@ pub struct ChassisIndex {
     lowest_rows: Links<Uuid, Uuid>,
     /// `options:northd_internal_version` by `SB_Global` row. There is at most one.
     northd_versions: BTreeMap<Uuid, String>,
-    /// The number of `Datapath_Binding` rows.
-    datapaths: usize,
+    /// The name of the logical switch or router of each `Datapath_Binding` row.
+    datapaths: BTreeMap<Uuid, Option<String>>,
+    /// The `Datapath_Binding` row of each gateway port that belongs to a router.
+    routers: BTreeMap<String, Uuid>,
 }
 
 /// Parses the physical networks from `other_config`, or from `external_ids` for older releases.
@@ -70,7 +72,7 @@ impl Index for ChassisIndex {
             any_of: ["chassisredirect", "external"]
                 .map(|kind| Condition::equals("type", kind))
                 .to_vec(),
-            ..MonitorRequest::columns(&["logical_port", "chassis", "up"])
+            ..MonitorRequest::columns(&["logical_port", "chassis", "up", "datapath"])
         };
         let lowest_rows = MonitorRequest {
             any_of: vec![Condition::equals("priority", MIN_PRIORITY)],
@@ -87,7 +89,7 @@ impl Index for ChassisIndex {
             ),
             (
                 "Datapath_Binding".to_owned(),
-                MonitorRequest::columns(&["tunnel_key"]),
+                MonitorRequest::columns(&["external_ids"]),
             ),
             (
                 "Encap".to_owned(),
@@ -112,9 +114,8 @@ impl Index for ChassisIndex {
         match table {
             "SB_Global" => self.set_global(uuid, row, present),
             "Datapath_Binding" => {
-                self.datapaths = self
-                    .datapaths
-                    .saturating_add_signed(if present { 1 } else { -1 });
+                let name = row.map_entry("external_ids", "name")?.map(str::to_owned);
+                set_entry(&mut self.datapaths, uuid, name, present);
                 Ok(Affected::default())
             }
             "Port_Binding" => self.set_binding(row, present),
@@ -148,6 +149,11 @@ impl ChassisIndex {
         let chassis = row.optional_uuid("chassis")?;
 
         set_entry(&mut self.ports, port.clone(), chassis, present);
+        if port != binding
+            && let Some(datapath) = row.optional_uuid("datapath")?
+        {
+            set_entry(&mut self.routers, port.clone(), datapath, present);
+        }
         if let Some(chassis) = chassis {
             set_link(&mut self.ports_on, chassis, port.clone(), present);
         }
@@ -237,7 +243,7 @@ impl ChassisIndex {
 
     /// Whether northd has written a logical switch or router.
     pub fn has_datapaths(&self) -> bool {
-        self.datapaths > 0
+        !self.datapaths.is_empty()
     }
 
     /// The chassis' row, if it is registered.
@@ -268,6 +274,11 @@ impl ChassisIndex {
     /// The chassis that a gateway port is bound to.
     pub fn bound_chassis(&self, port: &str) -> Option<&SystemId> {
         self.names.get(self.ports.get(port)?.as_ref()?)
+    }
+
+    /// The name of the logical router that a gateway port belongs to. An external port has none.
+    pub fn router_of(&self, port: &str) -> Option<&String> {
+        self.datapaths.get(self.routers.get(port)?)?.as_ref()
     }
 
     /// Whether the port has a binding without a chassis.
@@ -421,6 +432,7 @@ mod tests {
         Some(
             Row::new()
                 .with("logical_port", "cr-lrp0")
+                .with("datapath", Uuid::from_u128(20))
                 .with("chassis", Uuid::from_u128(chassis))
                 .with("up", true),
         )

@@ -167,6 +167,12 @@ fn observed_status(inputs: &Inputs) -> OVNChassisNodeStatus {
     if let Some(certificate) = &inputs.certificate {
         status.certificate_request.clone_from(&certificate.request);
     }
+    if snapshot.chassis_node.transfer_ip().is_some() {
+        status
+            .transfer_endpoint
+            .clone_from(&inputs.transfer_endpoint);
+        status.transfer_results.clone_from(&inputs.transfer_results);
+    }
     if let Some(workloads) = &snapshot.probes.workloads {
         status.workloads = Some(workloads.count);
         status.workload_ports.clone_from(&workloads.ports);

@@ -5,10 +5,11 @@ mod write;
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
-use anyhow::bail;
+use anyhow::{Context, bail};
 use kube::runtime::watcher;
 use kube::{Api, Client};
-use ovn_chassis_api::OVNChassisNode;
+use ovn_chassis_api::{OVNChassisNode, TransferResult};
+use ovn_chassis_conntrack::Identity;
 use ovn_chassis_ovsdb::View;
 use ovn_chassis_runtime::k8s::watch::{OnMissingKind, watch_into_cache};
 use ovn_chassis_runtime::k8s::{Cache, ObjectKey, call, unreadable_fields};
@@ -35,6 +36,7 @@ use super::observe::snapshot::{DatabaseError, Snapshot};
 use super::report::{log_transitions, sync_status};
 use super::restart::{Restarts, complete_restarts};
 use super::state_file::{read_state_file, write_state_file};
+use super::transfers::Transfers;
 use super::uplinks::UplinkMonitor;
 use super::verification::store::VerifierStore;
 use super::verification::trial::{self, Verifier};
@@ -77,6 +79,17 @@ pub async fn run(
     let (verifier_store, verifier) = VerifierStore::load(args.revision_file());
     let (request_probes, in_trial) = watch::channel(verifier.needs_probes());
 
+    let (publish_transfers, transfer_results) = watch::channel(Vec::new());
+    let transfers = Transfers {
+        identity: Identity::generate().context("cannot generate a key")?,
+        port: args.transfer_port.get(),
+        key: &key,
+        cache: &cache,
+        changed: chassis_node_changed.clone(),
+        view: view.clone(),
+        publish: &publish_transfers,
+    };
+
     let reconciler = Reconciler {
         args,
         node,
@@ -91,6 +104,7 @@ pub async fn run(
         probes: publish_probes.subscribe(),
         restarts: restarts.clone(),
         passed_barrier,
+        transfer_results,
         publish_targets,
         probe_results: probe_results.clone(),
         uplinks: UplinkMonitor::new(&args.run_dir),
@@ -98,6 +112,7 @@ pub async fn run(
         request_probes,
         verifier_store,
         inputs: Inputs {
+            transfer_endpoint: Some(transfers.endpoint()),
             verifier,
             snapshot: Snapshot {
                 mode: args.mode(),
@@ -157,6 +172,7 @@ pub async fn run(
         never = watch_task => match never {},
         never = status_task => match never {},
         never = barrier_task => match never {},
+        never = transfers.run() => match never {},
         never = network_task => match never {},
         never = probe_task => match never {},
         never = workload_task => match never {},
@@ -180,6 +196,7 @@ struct Reconciler<'a> {
     probes: watch::Receiver<Probes>,
     restarts: watch::Receiver<()>,
     passed_barrier: watch::Receiver<Option<i64>>,
+    transfer_results: watch::Receiver<Vec<TransferResult>>,
     publish_targets: watch::Sender<Vec<Target>>,
     probe_results: watch::Receiver<ProbeResults>,
     uplinks: UplinkMonitor,
@@ -226,6 +243,7 @@ impl Reconciler<'_> {
                 _ = self.probes.changed() => {}
                 _ = self.restarts.changed() => {}
                 _ = self.passed_barrier.changed() => {}
+                _ = self.transfer_results.changed() => {}
                 _ = self.probe_results.changed() => {}
                 () = self.uplinks.changed(&self.inputs.uplinks.devices) => {}
                 () = sleep_until(requeue_at) => {}
@@ -251,6 +269,7 @@ impl Reconciler<'_> {
         self.sync_uplinks(manages_node, now).await;
         let health_due_at = self.inputs.update_health(now);
         let passed_barrier = self.sync_gateway_probes();
+        self.inputs.transfer_results = self.transfer_results.borrow_and_update().clone();
         let may_verify = manages_node && self.inputs.snapshot.unreadable_spec.is_none();
         if may_verify && self.verify(&chassis_node) {
             // The observations refer to the previous settings.

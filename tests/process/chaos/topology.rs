@@ -5,7 +5,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use test_support::daemon::{Daemon, run};
-use test_support::network::{Device, Router, ip};
+use test_support::network::{Device, Namespace, ip};
 use test_support::node::SimNode;
 use test_support::poll_until;
 use test_support::world::{DEFAULT_TIMEOUT, World};
@@ -195,7 +195,7 @@ pub fn configure_tunnel_address(node: &SimNode) {
 pub struct Uplink {
     pub name: String,
     _device: Device,
-    router: Router,
+    router: Namespace,
 }
 
 impl Default for Uplink {
@@ -205,7 +205,7 @@ impl Default for Uplink {
         let device = Device::veth(&name);
         ip(&format!("link set {name} up"));
 
-        let router = Router::behind(&name);
+        let router = Namespace::behind(&name);
         router.ip(&format!("address add {ROUTER_ADDRESS}/24 dev eth0"));
         Self {
             name,

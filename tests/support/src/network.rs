@@ -1,6 +1,9 @@
 //! Network devices and namespaces of the real kernel.
 
+use std::fs::File;
 use std::process::{Child, Command};
+
+use nix::sched::{CloneFlags, setns};
 
 use crate::daemon::{CommandError, run};
 use crate::world::DEFAULT_TIMEOUT;
@@ -57,36 +60,67 @@ impl Drop for Device {
     }
 }
 
-/// A process that holds a network namespace, with the device `eth0` in it.
-pub struct Router(Child);
+/// A process that holds a network namespace.
+pub struct Namespace(Child);
 
-impl Router {
-    /// Moves the peer of the veth `uplink` into a new namespace.
-    pub fn behind(uplink: &str) -> Self {
+impl Namespace {
+    pub fn create() -> Self {
         let process = Command::new("unshare")
             .args(["--net", "sleep", "3600"])
             .spawn();
-        let router = Self(process.unwrap());
-        let pid = router.0.id().to_string();
-        let namespace = |pid: &str| std::fs::read_link(format!("/proc/{pid}/ns/net")).unwrap();
+        let namespace = Self(process.unwrap());
+        let identify = |path: &str| std::fs::read_link(path).unwrap();
         poll_until_true("the namespace", DEFAULT_TIMEOUT, || {
-            namespace(&pid) != namespace("self")
+            identify(&namespace.path()) != identify("/proc/thread-self/ns/net")
         });
+        namespace
+    }
 
-        ip(&format!("link set {uplink}-p down netns {pid} name eth0"));
+    /// Moves the peer of the veth `uplink` into a new namespace, as `eth0`.
+    pub fn behind(uplink: &str) -> Self {
+        let router = Self::create();
+        ip(&format!(
+            "link set {uplink}-p down netns {} name eth0",
+            router.pid()
+        ));
         router.ip("link set eth0 up");
         router
     }
 
+    /// What `ip link` accepts after `netns`.
+    pub fn pid(&self) -> u32 {
+        self.0.id()
+    }
+
+    fn path(&self) -> String {
+        format!("/proc/{}/ns/net", self.pid())
+    }
+
     /// Runs `ip` in the namespace, and returns its output.
+    #[track_caller]
     pub fn ip(&self, command: &str) -> String {
-        let mut ip = Command::new("nsenter");
-        ip.args(["--net", "--target", &self.0.id().to_string(), "ip"]);
-        run(ip.args(command.split_whitespace()), DEFAULT_TIMEOUT).unwrap()
+        self.sh(&format!("ip {command}"))
+    }
+
+    /// Runs a shell script in the namespace, and returns its output.
+    #[track_caller]
+    pub fn sh(&self, script: &str) -> String {
+        let mut shell = Command::new("nsenter");
+        shell.args([&format!("--net={}", self.path()), "sh", "-ec", script]);
+        run(&mut shell, DEFAULT_TIMEOUT).unwrap()
+    }
+
+    /// Calls `work` in the namespace. The sockets and threads that it creates stay there.
+    pub fn enter<T>(&self, work: impl FnOnce() -> T) -> T {
+        let previous = File::open("/proc/thread-self/ns/net").unwrap();
+        setns(File::open(self.path()).unwrap(), CloneFlags::CLONE_NEWNET).unwrap();
+        let result = work();
+        setns(previous, CloneFlags::CLONE_NEWNET).unwrap();
+        result
     }
 }
 
-impl Drop for Router {
+impl Drop for Namespace {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();

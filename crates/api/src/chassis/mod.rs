@@ -402,6 +402,12 @@ impl OVNChassis {
             .is_some_and(|drain| drain.on_cordon == OnCordon::MoveGateways)
     }
 
+    /// `spec.drain.transferConnections`.
+    pub fn transfers_connections(&self) -> bool {
+        let drain = self.spec.drain.as_ref();
+        drain.is_some_and(|drain| drain.transfer_connections)
+    }
+
     /// Whether a gateway that stops forwarding loses its ports.
     pub fn fails_over(&self) -> bool {
         self.spec
@@ -551,6 +557,11 @@ pub struct DrainPolicy {
     /// hold-down time. `Ignore` only reports the failure. Defaults to `MoveGateways`.
     #[serde(default)]
     pub on_failure: OnFailure,
+    /// Whether a planned move copies the NAT and load balancer connections of each router to its
+    /// new gateway, so that they survive. Gateways then listen on TCP port 9479 during a move.
+    /// Defaults to `false`.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub transfer_connections: bool,
 }
 
 /// What happens to the traffic of a gateway that has stopped forwarding.

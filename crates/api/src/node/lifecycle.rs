@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 
 use super::placement::PlacementStatus;
+use super::transfer::{ConnectionTransfer, MAX_TRANSFERS};
 use crate::chassis::status::{NodePhase, Role};
 use crate::serialization::is_false;
 
@@ -35,6 +36,10 @@ pub struct Lifecycle {
     /// Incremented before gateway ports move from or to the node. They move once the agent has
     /// copied the number to `passedBarrier`.
     pub barrier: Option<i64>,
+    /// The connections that the agent sends or receives, while gateway ports move.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = MAX_TRANSFERS))]
+    pub transfers: Vec<ConnectionTransfer>,
     #[serde(flatten)]
     pub placement: PlacementStatus,
     /// The hash of `spec.externalPods` of the OVNChassis, if that selects the node's

@@ -3,10 +3,12 @@
 pub mod lifecycle;
 pub mod placement;
 pub mod probe;
+pub mod transfer;
 pub mod tunnels;
 pub mod update;
 pub mod uplinks;
 
+use std::net::IpAddr;
 use std::sync::LazyLock;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
@@ -18,6 +20,7 @@ use serde_with::skip_serializing_none;
 use self::lifecycle::Lifecycle;
 use self::placement::ParkingCause;
 use self::probe::{ProbeFailure, ProbeState, ProbeStatus};
+use self::transfer::{MAX_TRANSFERS, TransferEndpoint, TransferResult};
 use self::tunnels::{MAX_UNREACHABLE_PEERS, UnreachablePeer};
 use self::update::{RolloutSlot, UpdateHistory};
 use super::chassis::DatapathType;
@@ -151,6 +154,9 @@ pub struct OVNChassisNodeSpec {
     /// Whether the settings of a previous installation may be overwritten.
     #[serde(default, skip_serializing_if = "is_false")]
     pub overwrite_settings: bool,
+    /// `spec.drain.transferConnections` of the OVNChassis.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub transfer_connections: bool,
     /// Datapath of the bridges.
     #[serde(default)]
     pub datapath_type: DatapathType,
@@ -345,6 +351,19 @@ impl OVNChassisNode {
         status.and_then(|status| status.passed_barrier).unwrap_or(0)
     }
 
+    /// The address from and to which the node transfers connections, if it does.
+    pub fn transfer_ip(&self) -> Option<IpAddr> {
+        let ip = self.spec.node_ip.as_ref()?.parse().ok()?;
+        (self.spec.transfer_connections && self.is_candidate()).then_some(ip)
+    }
+
+    /// `status.transferResults`.
+    pub fn transfer_results(&self) -> &[TransferResult] {
+        self.status
+            .as_ref()
+            .map_or(&[], |status| &status.transfer_results)
+    }
+
     /// `status.revision`.
     pub fn revision_status(&self) -> Option<&RevisionStatus> {
         self.status.as_ref()?.revision.as_ref()
@@ -472,6 +491,12 @@ pub struct OVNChassisNodeStatus {
     /// The latest `lifecycle.barrier` after which ovn-controller was idle, and `probes` was
     /// current.
     pub passed_barrier: Option<i64>,
+    /// Set with `spec.transferConnections`, if the node may host gateway ports.
+    pub transfer_endpoint: Option<TransferEndpoint>,
+    /// The results of those `lifecycle.transfers` in which the node has received connections.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = MAX_TRANSFERS))]
+    pub transfer_results: Vec<TransferResult>,
     /// Incremented every ten seconds while `lifecycle.hasGatewayRows` is set.
     pub heartbeat: Option<i64>,
     /// UID of the pod whose agent reported this status. If another pod has taken over since, the

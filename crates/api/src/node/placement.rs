@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 
 use super::probe::ProbeFailure;
+use super::transfer::TransferSummary;
 use crate::serialization::is_false;
 
 /// The fields of `status.lifecycle` that decide where the node's gateway ports go.
@@ -37,6 +38,8 @@ pub struct PlacementStatus {
     /// The chassis that did not claim the ports of the current move, and are passed over.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failed_successors: Vec<FailedSuccessor>,
+    /// What has become of the connections in the latest planned move or return of the node's ports.
+    pub last_transfer: Option<TransferSummary>,
 }
 
 impl PlacementStatus {

@@ -12,6 +12,19 @@ use serde_json::json;
 use super::observation::ObservedNode;
 use super::report;
 use crate::context::Context;
+use crate::gateway::transfers::Assignment;
+
+/// Writes `status.lifecycle.transfers` of some nodes.
+pub async fn assign_transfers(ctx: &Context, assignments: &[Assignment]) -> Result<()> {
+    for (chassis_node, transfers) in assignments {
+        let lifecycle = Lifecycle {
+            transfers: transfers.clone(),
+            ..chassis_node.lifecycle().clone()
+        };
+        patch_lifecycle(ctx, chassis_node, lifecycle).await?;
+    }
+    Ok(())
+}
 
 /// Writes `status.lifecycle`.
 ///

@@ -12,6 +12,7 @@ use ovn_chassis_api::lists::{format_count, truncate_text};
 use ovn_chassis_api::reason::Reason;
 use ovn_chassis_api::{
     DrainFailure, Lifecycle, MAX_LISTED_PORTS, MAX_STATUS_STRING_LENGTH, OVNChassisNode,
+    TransferSummary,
 };
 use ovn_chassis_ovn::northbound::priority::ORIGINAL_PRIORITY_KEY;
 use ovn_chassis_runtime::k8s::KubeError;
@@ -139,7 +140,22 @@ pub fn placement_events(observed: &ObservedNode) -> Vec<Event> {
             events.push(warning(Reason::MoveUndone.as_str(), &note));
         }
     }
+    if let Some(summary) = new_transfer_summary(observed) {
+        let note = format!("moving the gateway ports of node {name}: {summary}");
+        events.push(match summary.failures.is_empty() {
+            true => normal("ConnectionsTransferred", &note),
+            false => warning("ConnectionsNotTransferred", &note),
+        });
+    }
     events
+}
+
+/// Returns the summary of a move that has just ended.
+pub fn new_transfer_summary(observed: &ObservedNode) -> Option<&TransferSummary> {
+    let old = &observed.chassis_node.lifecycle().placement.last_transfer;
+    let new = &observed.placement.status.last_transfer;
+    new.as_ref()
+        .filter(|summary| summary.is_complete() && new != old)
 }
 
 /// Returns the failover plan if entering `next` leaves ports without a gateway.

@@ -74,7 +74,7 @@ pub fn update(
 }
 
 /// The API stores whole seconds.
-fn to_time(time: Timestamp) -> Time {
+pub fn to_time(time: Timestamp) -> Time {
     Time(Timestamp::from_second(time.as_second()).unwrap_or(time))
 }
 

@@ -1,9 +1,10 @@
 //! What the placement of gateway ports reads: the nodes, and both OVN databases. Pure.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::jiff::Timestamp;
 use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::{OVNChassis, OVNChassisNode, Role};
 use ovn_chassis_ovn::indexed::NotSynced;
@@ -11,6 +12,13 @@ use ovn_chassis_ovn::northbound::{GatewayIndex, PhysicalNetworks};
 use ovn_chassis_ovn::southbound::ChassisIndex;
 
 use crate::health::Assessment;
+
+/// The current time on both clocks.
+#[derive(Clone, Copy, Debug)]
+pub struct Now {
+    pub wall: Timestamp,
+    pub monotonic: Instant,
+}
 
 /// The objects that describe one node, and its health.
 #[derive(Clone, Debug)]

@@ -13,6 +13,7 @@
 //! | --- | --- | --- |
 //! | `status.parking`, or the node loses its role | `Active` | Enter `MovingTraffic` |
 //! | `unasked`, the agents that [`gate`] waits for | `MovingTraffic` | Request their [`barrier`] |
+//! | `assignments`, before and after each batch | `MovingTraffic` | Request these [`transfers`] |
 //! | `transaction()`, the next batch of [`port_move`] | `MovingTraffic` | Lower these priorities |
 //! | `progress.status` `Bound` | `MovingTraffic` | Wait for the successors, or [`undo`] |
 //! | `progress.status` `Vacated` | `MovingTraffic` | Enter `Parked`, or `ClearingFlag` in a drain |
@@ -32,6 +33,7 @@ pub mod plans;
 pub mod port_move;
 pub mod successors;
 pub mod transaction;
+pub mod transfers;
 pub mod undo;
 pub mod unserved;
 pub mod witnesses;

@@ -14,7 +14,7 @@ use ovn_chassis_runtime::k8s::nodes::is_annotated;
 use ovn_chassis_runtime::ops::PolicyTimer;
 
 use super::budget::{self, Budget, Clock};
-use super::cloud::{AssessedNode, Cloud};
+use super::cloud::{AssessedNode, Cloud, Now};
 use super::gate::Clearance;
 use super::pace::{CLAIM_TIMEOUT, time_until};
 use super::parking::{self, Findings};
@@ -22,6 +22,7 @@ use super::plans::{self, PlanError, Source};
 use super::port_move::{Departure, PortMove, PortStatus, Progress, Tracking};
 use super::successors::FailoverPlan;
 use super::transaction::{Direction, Transaction};
+use super::transfers::{self, Assignment, Transfers, Wait};
 use super::undo;
 use super::witnesses::{Inquiries, find_witnesses};
 use crate::health::DaemonState;
@@ -34,17 +35,11 @@ const RESTART_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often to check a blocked move or a probe without answers. Both can last for days.
 const BLOCKED_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The current time on both clocks.
-#[derive(Clone, Copy, Debug)]
-pub struct Now {
-    pub wall: Timestamp,
-    pub monotonic: Instant,
-}
-
 /// What is kept for one node between decisions. A new leader starts without it.
 #[derive(Clone, Debug, Default)]
 pub struct PlacementState {
     pub port_move: PortMove,
+    transfers: Transfers,
     /// The latest `status.heartbeat`, and when it was first seen.
     heartbeat: Option<(i64, Instant)>,
     inquiries: Inquiries,
@@ -68,6 +63,10 @@ pub struct Placement {
     pub is_overdue: bool,
     /// The chassis whose agents have to be asked to pass a barrier.
     pub unasked: BTreeSet<SystemId>,
+    /// The move waits for a transfer of connections.
+    pub is_transferring: bool,
+    /// The transfers that have to be requested or withdrawn.
+    pub assignments: Vec<Assignment>,
     /// The number of ports that have moved.
     pub moved_ports: usize,
     /// Why the move cannot be planned.
@@ -80,13 +79,16 @@ impl Placement {
     /// The priority changes to commit now.
     pub fn transaction(&self) -> Option<&Transaction> {
         let transaction = self.progress.transaction.as_ref();
-        transaction.filter(|_| self.clearance == Clearance::Granted)
+        let cleared = transaction.filter(|_| self.clearance == Clearance::Granted);
+        cleared.filter(|transaction| !(transaction.is_batch() && self.is_transferring))
     }
 
     /// Whether the move waits for other nodes, so that its deadline does not run.
     pub fn is_waiting_for_others(&self) -> bool {
         let mut plans = self.departure.iter();
-        plans.any(|plan| !plan.busy.is_empty()) || matches!(self.clearance, Clearance::Restarts(_))
+        plans.any(|plan| !plan.busy.is_empty())
+            || matches!(self.clearance, Clearance::Restarts(_))
+            || self.is_transferring
     }
 
     /// Why the node is parked, if it is.
@@ -129,8 +131,10 @@ pub fn decide(
             port_move: None,
             move_budget: None,
             failed_successors: source.failures.clone(),
+            last_transfer: None,
         },
         has_outage: findings.has_outage,
+        assignments: Vec::from_iter(transfers::plan_withdrawal(cloud, &node.chassis_node)),
         ..Placement::default()
     };
     check_heartbeat(node, &mut placement, state, now.monotonic);
@@ -149,12 +153,20 @@ pub fn decide(
         now: now.monotonic,
     };
     let result = mover.advance(&mut placement);
+    if state.transfers.summary.is_none() {
+        state.transfers.summary.clone_from(&stored.last_transfer);
+    }
+    if result.is_ok() {
+        mover.await_transfers(&mut placement, &mut state.transfers, now);
+    }
     let clock = mover.read_clock(&placement, result.is_ok());
     placement.status.move_budget =
         budget::update(stored_budget, clock, cloud.move_budget(), now.wall);
     if clock == Clock::Stopped {
         state.port_move.end_budget();
+        state.transfers.end_move(budget::to_time(now.wall));
     }
+    placement.status.last_transfer = state.transfers.summary.clone();
 
     let Err(error) = result else {
         state.unplanned_since = None;
@@ -366,6 +378,36 @@ impl<C: Cloud> Mover<'_, C> {
         };
         placement.status.port_move = Some(state);
         placement.requeue(delay);
+    }
+
+    /// Holds the next batch and the end of the move while the agents transfer connections.
+    fn await_transfers(&mut self, placement: &mut Placement, transfers: &mut Transfers, now: Now) {
+        let input = transfers::Move {
+            id: self.id,
+            is_enabled: self.node.chassis.transfers_connections(),
+            is_cleared: placement.clearance == Clearance::Granted,
+            is_overdue: placement.is_overdue,
+            now,
+        };
+        match transfers.update(self.cloud, input, &mut placement.progress) {
+            None => return,
+            Some(Wait::Pass(time_left, assignments)) => {
+                placement.assignments = assignments;
+                placement.requeue(Some(time_left));
+            }
+            Some(Wait::Barrier) => {
+                self.port_move.gate.barrier.invalidate();
+                placement.requeue(Some(Duration::ZERO));
+            }
+        }
+
+        placement.is_transferring = true;
+        placement.status.port_move = Some(MoveState::Running);
+        placement.progress.status = match placement.progress.status {
+            PortStatus::Vacated => PortStatus::Settling,
+            PortStatus::Returned => PortStatus::Returning,
+            status => status,
+        };
     }
 
     /// Returns whether the move uses its budget. `is_planned` tells that the databases were read.

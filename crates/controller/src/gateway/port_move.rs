@@ -108,6 +108,13 @@ pub struct Progress {
 }
 
 impl Progress {
+    /// Whether no port is on its way, or about to be sent elsewhere because it has not arrived.
+    pub fn is_settled(&self) -> bool {
+        let urgent = self.transaction.iter().filter(|t| !t.is_batch());
+        let is_redirecting = urgent.flat_map(Transaction::ports).next().is_some();
+        !self.is_in_transit && self.unclaimed.is_empty() && !is_redirecting
+    }
+
     fn requeue(&mut self, delay: Option<Duration>) {
         self.requeue_after = self.requeue_after.into_iter().chain(delay).min();
     }

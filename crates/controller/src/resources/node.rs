@@ -56,6 +56,7 @@ pub fn with_settings(chassis: &OVNChassis, spec: OVNChassisNodeSpec) -> OVNChass
     let mut spec = OVNChassisNodeSpec {
         external: chassis.spec.external_pods.is_some(),
         datapath_type: chassis.spec.datapath_type,
+        transfer_connections: chassis.transfers_connections(),
         certificate,
         ..spec
     };
@@ -86,6 +87,7 @@ fn config_hash(spec: &OVNChassisNodeSpec) -> String {
         northd_version: None,
         southbound_cluster_id: None,
         certificate: None,
+        transfer_connections: false,
         config_hash: String::new(),
         ..spec.clone()
     };
@@ -155,6 +157,8 @@ mod tests {
         ] {
             assert_eq!(hash(json!({}), &same), base);
         }
+        let transfer = json!({"drain": {"transferConnections": true}});
+        assert_eq!(hash(transfer, &new), base);
         assert_eq!(
             hash(json!({"tolerations": [{"operator": "Exists"}]}), &new),
             base

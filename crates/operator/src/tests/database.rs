@@ -53,6 +53,10 @@ fn row_number(port: usize, gateway: usize) -> u128 {
     (1000 + 10 * port + gateway) as u128
 }
 
+fn datapath_number(port: usize) -> u128 {
+    (100_000 + port) as u128
+}
+
 impl Default for Databases {
     fn default() -> Self {
         Self::new(&PORTS)
@@ -96,6 +100,11 @@ impl Databases {
                 rows: rows.collect(),
                 host: None,
             });
+            let name = Datum::map([("name", number.to_string().as_str())]);
+            let router = Some(Row::new().with("external_ids", name));
+            databases
+                .southbound
+                .put("Datapath_Binding", datapath_number(number), router);
             databases.index_rows(number);
             databases.bind(number, Some(gateways[0]));
         }
@@ -109,6 +118,7 @@ impl Databases {
         let row = Row::new()
             .with("logical_port", format!("cr-{}", port.name).as_str())
             .with("chassis", Datum::set(chassis))
+            .with("datapath", Uuid::from_u128(datapath_number(number)))
             .with("up", true);
         let number = 100 + number as u128;
         self.southbound.put("Port_Binding", number, Some(row));

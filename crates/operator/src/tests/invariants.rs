@@ -304,6 +304,7 @@ pub fn check_converged(world: &World) -> Result<(), String> {
         let placement = &node.lifecycle().placement;
         let is_idle = placement.parking.is_none()
             && placement.port_move.is_none()
+            && node.lifecycle().transfers.is_empty()
             && placement.failed_successors.is_empty();
         let is_updated = machine.pods.len() == 1
             && machine.pods[0].uid == world.pod_revision

@@ -8,9 +8,10 @@ use ovn_chassis_api::{LastGateway, Lifecycle, NodePhase};
 use ovn_chassis_controller::drain::phase::{self, Facts, GatewayRows, Next, Work};
 use ovn_chassis_controller::drain::roles;
 use ovn_chassis_controller::fixtures::time;
+use ovn_chassis_controller::gateway::cloud::Now;
 use ovn_chassis_controller::gateway::cloud::{AssessedNode, Cloud};
 use ovn_chassis_controller::gateway::gate::Survey;
-use ovn_chassis_controller::gateway::placement::{self, Now, PlacementState};
+use ovn_chassis_controller::gateway::placement::{self, PlacementState};
 use ovn_chassis_controller::gateway::plans::Source;
 use ovn_chassis_controller::health::{Evidence, assess};
 use ovn_chassis_controller::status::tunnels;
@@ -341,6 +342,12 @@ impl Leader {
                 world.databases.evacuate(&id);
                 world.has_changed = true;
                 state.is_confirmed = phase == NodePhase::RemovingRows;
+            }
+            Next::Wait(_) if !placement.assignments.is_empty() => {
+                for (node, transfers) in placement.assignments {
+                    let index = index_of(&SystemId::new(&node.spec.node_name));
+                    lifecycle(world, index).transfers = transfers;
+                }
             }
             Next::Wait(_) => {
                 for id in &placement.unasked {

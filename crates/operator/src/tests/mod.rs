@@ -5,11 +5,13 @@
 //! the world, not by what was reported. [`rollouts`] is a model of its own, of bad
 //! revisions and large clouds. `make model` runs more histories, and random ones.
 
+mod connections;
 mod database;
 mod invariants;
 mod leader;
 mod rollouts;
 mod scenarios;
+mod transfers;
 mod world;
 
 use proptest::collection::vec;
@@ -17,6 +19,7 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 
+use connections::Connections;
 use invariants::Monitor;
 use leader::Leader;
 use world::{FAULTS, Fault, GATEWAYS, NODES, Request, World};
@@ -65,6 +68,7 @@ fn any_event() -> impl Strategy<Value = Event> {
 #[derive(Default)]
 struct Simulation {
     world: World,
+    connections: Connections,
     leader: Leader,
     monitor: Monitor,
 }
@@ -72,6 +76,7 @@ struct Simulation {
 impl Simulation {
     fn tick(&mut self) -> Result<(), String> {
         self.world.tick();
+        self.connections.tick(&mut self.world);
         self.leader.run(&mut self.world, &mut self.monitor)?;
         invariants::check_blame(&self.world)?;
         invariants::check_tunnels(&self.world)?;
@@ -143,8 +148,12 @@ fn check_histories<S: Strategy>(strategy: S, check: impl Fn(&S::Value) -> Result
 #[test]
 fn ports_stay_on_nodes_that_forward() {
     let delay = select(&[0, 1, 2, 3, 5, 10, 20, 45][..]);
-    check_histories(vec((delay, any_event()), 1..MAX_EVENTS), |history| {
+    let histories = vec((delay, any_event()), 1..MAX_EVENTS);
+    check_histories((histories, any::<bool>()), |(history, has_transfers)| {
         let mut simulation = Simulation::default();
+        if *has_transfers {
+            connections::enable(&mut simulation.world);
+        }
         simulation.run(history).map_err(|violation| {
             let log = simulation.world.history.join("\n");
             let second = simulation.world.second;

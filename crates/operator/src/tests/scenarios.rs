@@ -14,7 +14,7 @@ use super::{Event, Simulation};
 const FOREVER: i64 = 3600;
 
 impl Simulation {
-    fn wait(&mut self, seconds: i64) {
+    pub fn wait(&mut self, seconds: i64) {
         self.advance(seconds).unwrap();
     }
 
@@ -23,7 +23,7 @@ impl Simulation {
         self.world.databases.ports[0].host
     }
 
-    fn phase(&self, node: usize) -> NodePhase {
+    pub fn phase(&self, node: usize) -> NodePhase {
         self.world.machines[node].chassis_node.phase()
     }
 
@@ -32,15 +32,20 @@ impl Simulation {
         tunnels.map(|tunnel| tunnel.describe()).collect()
     }
 
-    fn count_ports(&self, node: usize) -> usize {
+    pub fn count_ports(&self, node: usize) -> usize {
         let ports = self.world.databases.ports.iter();
         ports.filter(|port| port.host == Some(node)).count()
     }
 
-    /// Node 0 has 100 ports, and their successor needs 45 seconds to become idle for each batch.
-    fn with_slow_successor() -> Self {
+    pub fn with_ports(ports: &[&[usize]]) -> Self {
         let mut simulation = Self::default();
-        simulation.world.databases = Databases::new(&[&[0, 1][..]; 100]);
+        simulation.world.databases = Databases::new(ports);
+        simulation
+    }
+
+    /// Node 0 has 100 ports, and their successor needs 45 seconds to become idle for each batch.
+    pub fn with_slow_successor() -> Self {
+        let mut simulation = Self::with_ports(&[&[0, 1][..]; 100]);
         simulation.apply(&Event::Lag(1, 45));
         simulation
     }

@@ -171,6 +171,15 @@ impl GatewayIndex {
             .collect()
     }
 
+    /// The rows among which OVN chooses the host of the named gateway port.
+    pub fn effective_rows(&self, port: &str) -> Vec<Candidate> {
+        let port = linked(&self.ports_by_name, &port.to_owned()).find_map(|uuid| self.port(uuid));
+        port.iter()
+            .flat_map(GatewayPort::effective)
+            .cloned()
+            .collect()
+    }
+
     /// Whether every candidate of the named gateway port has the minimum priority.
     pub fn are_all_lowest(&self, port: &str) -> bool {
         linked(&self.ports_by_name, &port.to_owned())

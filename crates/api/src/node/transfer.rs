@@ -1,0 +1,166 @@
+//! The transfer of connections between two gateways (`spec.drain.transferConnections`).
+
+use std::fmt;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
+use strum::IntoStaticStr;
+
+use crate::lists::format_count;
+
+/// The most transfers that a node takes part in at once.
+pub const MAX_TRANSFERS: usize = 64;
+/// The most routers whose connections are transferred in one batch.
+pub const MAX_TRANSFER_ROUTERS: usize = 2000;
+/// The length of [`ConnectionTransfer::id`].
+pub const TRANSFER_ID_LENGTH: usize = 12;
+
+/// How other gateways reach and recognize an agent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct TransferEndpoint {
+    /// TCP port on `spec.nodeIP`. It is open only while the node has a `Send` transfer.
+    pub port: i32,
+    /// SHA-256 of the agent's certificate. Its key exists only in the agent's memory.
+    #[schemars(length(max = 64))]
+    pub fingerprint: String,
+}
+
+/// One end of a transfer. The agent runs it once.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ConnectionTransfer {
+    /// The same at both ends.
+    pub id: String,
+    /// The system-id of the node that is being drained or parked, or that returns.
+    pub move_of: String,
+    /// `Send` on the old gateway. On the new one, `Replace` before the ports move, and `Add`
+    /// afterwards, which keeps the entries that it has.
+    pub action: TransferAction,
+    /// `IP:PORT` of the other end.
+    pub address: String,
+    /// `transferEndpoint.fingerprint` of the other end.
+    pub fingerprint: String,
+    /// Names of the logical routers.
+    #[schemars(length(max = MAX_TRANSFER_ROUTERS))]
+    pub routers: Vec<String>,
+}
+
+/// What one end does with the connections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum TransferAction {
+    Send,
+    Replace,
+    Add,
+}
+
+/// The result of a transfer at its receiving end.
+#[skip_serializing_none]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct TransferResult {
+    /// The `id` of the transfer.
+    #[schemars(length(max = TRANSFER_ID_LENGTH))]
+    pub id: String,
+    /// Number of the sender's open connections that this node has now.
+    pub transferred: i32,
+    /// Number of those that it is known to lack.
+    pub missed: i32,
+    /// The most serious problem. The agent's log has the details.
+    pub problem: Option<TransferProblem>,
+}
+
+/// Why connections were not transferred.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, IntoStaticStr)]
+pub enum TransferProblem {
+    NotOffered,
+    BatchTooLarge,
+    Unreachable,
+    TimedOut,
+    Interrupted,
+    ConntrackUnavailable,
+    ZoneMissing,
+    TableFull,
+    Conflict,
+    UnsupportedProtocol,
+}
+
+impl TransferProblem {
+    fn explain(self) -> &'static str {
+        match self {
+            Self::NotOffered => {
+                "an agent is down or too old, or its node lacks spec.drain.transferConnections or \
+                 an InternalIP"
+            }
+            Self::BatchTooLarge => "too many routers or gateways took part in one batch",
+            Self::Unreachable => "allow TCP between their InternalIPs, by default to port 9479",
+            Self::TimedOut => "an agent did not finish in time",
+            Self::Interrupted => "the old gateway stopped sending, or sent invalid data",
+            Self::ConntrackUnavailable => {
+                "both need the kernel datapath, and agents with the capability NET_ADMIN"
+            }
+            Self::ZoneMissing => {
+                "a router has no connection tracking zones of its own on one of them"
+            }
+            Self::TableFull => "raise net.netfilter.nf_conntrack_max on the new gateway",
+            Self::Conflict => "the new gateway had translated their ports differently already",
+            Self::UnsupportedProtocol => "only TCP, UDP and ICMP echo are transferred",
+        }
+    }
+}
+
+/// What has become of the connections in one move.
+#[skip_serializing_none]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct TransferSummary {
+    /// When the move ended. Unset while it is running.
+    pub completion_time: Option<Time>,
+    /// Number of connections that the new gateways have got.
+    pub transferred: i64,
+    /// Number of those that they are known to lack. A transfer that fails cannot count them.
+    pub missed: i64,
+    /// The first occurrence of each problem.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failures: Vec<TransferFailure>,
+}
+
+impl TransferSummary {
+    pub fn is_complete(&self) -> bool {
+        self.completion_time.is_some()
+    }
+}
+
+/// A problem between two gateways.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct TransferFailure {
+    /// Machine-readable reason.
+    pub reason: TransferProblem,
+    /// Name of the old gateway.
+    pub source: String,
+    /// Name of the new gateway.
+    pub destination: String,
+}
+
+impl fmt::Display for TransferSummary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let count = format_count(self.transferred.unsigned_abs() as usize, "connection");
+        write!(f, "transferred {count}")?;
+        if self.missed > 0 {
+            write!(f, " and missed {}", self.missed)?;
+        }
+        for TransferFailure {
+            reason,
+            source,
+            destination,
+        } in &self.failures
+        {
+            let explanation = reason.explain();
+            write!(
+                f,
+                "; {reason:?} from {source} to {destination}: {explanation}"
+            )?;
+        }
+        Ok(())
+    }
+}

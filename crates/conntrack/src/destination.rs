@@ -1,0 +1,188 @@
+//! The end of a transfer that gets the entries.
+
+use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use backon::{ExponentialBuilder, Retryable};
+use tokio::io::{AsyncBufRead, BufReader};
+use tokio::net::TcpSocket;
+use tokio::task::yield_now;
+use tokio::time::timeout;
+
+use crate::entry::Entry;
+use crate::table::{MAX_INSERTED, Table};
+use crate::transfer::{Counts, Host, OnConflict, Transfer};
+use crate::wire::{self, Message};
+
+const CONNECT_BACKOFF: ExponentialBuilder = ExponentialBuilder::new()
+    .with_min_delay(Duration::from_millis(20))
+    .with_max_delay(Duration::from_millis(200))
+    .without_max_times();
+
+/// Why a transfer is incomplete. The entries that have arrived stay.
+#[derive(Debug, thiserror::Error)]
+pub enum PullError {
+    #[error("the source did not accept the transfer")]
+    Unreachable(#[source] io::Error),
+    #[error("the transfer took too long")]
+    TimedOut,
+    #[error("the transfer was interrupted")]
+    Interrupted(#[source] io::Error),
+    #[error("the source has sent an invalid entry, or one for another zone")]
+    InvalidEntry,
+    #[error("the source cannot read its connection tracking table")]
+    SourceUnavailable,
+    #[error("the source lacks some of the zones")]
+    SourceLacksZones,
+    #[error("cannot use the connection tracking table")]
+    Table(#[source] io::Error),
+}
+
+/// Copies the zones of `transfer` from its peer, and adds the results to `counts`. It never removes
+/// an entry, except to replace it.
+///
+/// # Errors
+///
+/// See [`PullError`]. `counts` then has the entries that were handled before the error.
+pub async fn pull(
+    host: &Host,
+    transfer: &Transfer,
+    on_conflict: OnConflict,
+    counts: &mut Counts,
+) -> Result<(), PullError> {
+    let mut receiver = Receiver::new(host, transfer, on_conflict, counts)?;
+    let work = async {
+        let stream = connect(host, transfer).await;
+        receiver.run(stream.map_err(PullError::Unreachable)?).await
+    };
+    let result = timeout(host.limits.timeout, work).await;
+    result.unwrap_or(Err(PullError::TimedOut))
+}
+
+async fn connect(host: &Host, transfer: &Transfer) -> io::Result<impl AsyncBufRead + Unpin> {
+    let mut last_error = io::Error::from(ErrorKind::TimedOut);
+    let attempts = (|| connect_once(host, transfer))
+        .retry(CONNECT_BACKOFF)
+        .notify(|error, _| last_error = io::Error::new(error.kind(), error.to_string()));
+    let result = timeout(host.limits.connect_timeout, attempts).await;
+    result.unwrap_or(Err(last_error))
+}
+
+async fn connect_once(host: &Host, transfer: &Transfer) -> io::Result<impl AsyncBufRead + Unpin> {
+    let socket = match host.address {
+        SocketAddr::V4(_) => TcpSocket::new_v4()?,
+        SocketAddr::V6(_) => TcpSocket::new_v6()?,
+    };
+    socket.bind(SocketAddr::new(host.address.ip(), 0))?;
+    let stream = socket.connect(transfer.address).await?;
+    let stream = host.identity.connect(stream, &transfer.fingerprint).await?;
+
+    let mut stream = BufReader::new(stream);
+    wire::write(&mut stream, &[&transfer.id]).await?;
+    match wire::read(&mut stream).await? {
+        Message::Accepted => Ok(stream),
+        _ => Err(ErrorKind::InvalidData.into()),
+    }
+}
+
+/// Checks what the source sends, and inserts it.
+pub(crate) struct Receiver<'a> {
+    host: &'a Host,
+    transfer: &'a Transfer,
+    on_conflict: OnConflict,
+    counts: &'a mut Counts,
+    table: Table,
+    /// The entries that have yet to be inserted, with the names of their zones.
+    pending: Vec<(String, Entry)>,
+}
+
+impl<'a> Receiver<'a> {
+    pub fn new(
+        host: &'a Host,
+        transfer: &'a Transfer,
+        on_conflict: OnConflict,
+        counts: &'a mut Counts,
+    ) -> Result<Self, PullError> {
+        if host.zones.borrow().is_none() {
+            let error = io::Error::other("the datapath is not the kernel's");
+            return Err(PullError::Table(error));
+        }
+        Ok(Self {
+            host,
+            transfer,
+            on_conflict,
+            counts,
+            table: Table::open().map_err(PullError::Table)?,
+            pending: Vec::new(),
+        })
+    }
+
+    /// Reads the messages that follow [`Message::Accepted`].
+    pub async fn run(&mut self, mut stream: impl AsyncBufRead + Unpin) -> Result<(), PullError> {
+        loop {
+            let message = wire::read(&mut stream).await;
+            match message.map_err(PullError::Interrupted)? {
+                Message::Entry { zone, entry }
+                    if self.transfer.zones.contains(&zone) && entry.has_one_family() =>
+                {
+                    self.pending.push((zone, entry));
+                }
+                Message::Entry { .. } | Message::Accepted => return Err(PullError::InvalidEntry),
+                Message::Unavailable => return Err(PullError::SourceUnavailable),
+                Message::End {
+                    unsupported,
+                    has_all_zones,
+                } => {
+                    self.counts.unsupported = self.counts.unsupported.saturating_add(unsupported);
+                    self.insert_pending().map_err(PullError::Table)?;
+                    return has_all_zones
+                        .then_some(())
+                        .ok_or(PullError::SourceLacksZones);
+                }
+            }
+
+            if self.pending.len() == MAX_INSERTED {
+                self.insert_pending().map_err(PullError::Table)?;
+                yield_now().await;
+            }
+        }
+    }
+
+    /// Looks up the zones only now, because a number may go to another zone during the transfer.
+    fn insert_pending(&mut self) -> io::Result<()> {
+        let has_room = self.table.read_usage()? < self.host.limits.max_table_usage;
+        let mut entries = Vec::new();
+        for (name, entry) in self.pending.drain(..) {
+            let zones = self.host.zones.borrow();
+            match zones.as_ref().and_then(|zones| zones.number(&name)) {
+                Some(zone) => entries.push((zone, entry)),
+                None => self.counts.without_zone += 1,
+            }
+        }
+
+        if self.on_conflict == OnConflict::Keep || !has_room {
+            let total = entries.len();
+            entries = self.table.refresh(entries)?;
+            self.counts.present += (total - entries.len()) as u32;
+        }
+        if !has_room {
+            self.counts.without_room += entries.len() as u32;
+            return Ok(());
+        }
+
+        for result in self.table.insert(&entries, self.on_conflict)? {
+            match result {
+                Ok(()) => self.counts.copied += 1,
+                Err(error) => match error.kind() {
+                    ErrorKind::AlreadyExists => self.counts.conflicting += 1,
+                    ErrorKind::OutOfMemory | ErrorKind::StorageFull => {
+                        self.counts.without_room += 1
+                    }
+                    _ => return Err(error),
+                },
+            }
+        }
+        Ok(())
+    }
+}

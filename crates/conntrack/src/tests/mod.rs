@@ -1,0 +1,6 @@
+//! Transfers between network namespaces of the real kernel.
+
+mod gateways;
+mod hostile;
+mod packets;
+mod tables;

@@ -1,0 +1,148 @@
+//! What a transfer does to the table of the destination.
+
+use std::ops::RangeInclusive;
+
+use rstest::rstest;
+
+use super::gateways::{Gateway, OTHER_ZONE, ZONE};
+use crate::OnConflict::{Keep, Replace};
+use crate::{PullError, Zones};
+
+#[test]
+#[ignore = "needs root"]
+fn copies_only_the_assigned_zone() {
+    let [old, new] = Gateway::pair();
+    // Several datagrams of the dump.
+    let many = Vec::from_iter((1..=500).map(|port| (port, port + 2000)));
+    old.seed(old.zone, many.clone());
+    old.seed(old.other_zone, [(601, 601)]);
+    old.seed(0, [(602, 602)]);
+    new.seed(new.other_zone, [(1, 7)]);
+
+    for on_conflict in [Replace, Replace, Keep] {
+        let counts = new.pull_from(&old, on_conflict);
+        assert_eq!((counts.copied + counts.present, counts.missed()), (500, 0));
+        assert_eq!(new.list(new.zone), many);
+        assert_eq!(new.list(new.other_zone), [(1, 7)]);
+        assert_eq!(new.list(0), []);
+    }
+    assert_eq!(old.list(old.zone), many);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn only_the_first_pass_replaces_entries() {
+    let [old, new] = Gateway::pair();
+    old.seed(old.zone, [(1, 11), (2, 12), (3, 13), (4, 14)]);
+    new.seed(new.zone, [(1, 21), (3, 13), (7, 11), (8, 12), (9, 19)]);
+
+    let counts = new.pull_from(&old, Keep);
+    assert_eq!(
+        (counts.copied, counts.present, counts.conflicting),
+        (1, 1, 2)
+    );
+    assert_eq!(
+        new.list(new.zone),
+        [(1, 21), (3, 13), (4, 14), (7, 11), (8, 12), (9, 19)]
+    );
+
+    assert_eq!(new.pull_from(&old, Replace).copied, 4);
+    assert_eq!(
+        new.list(new.zone),
+        [(1, 11), (2, 12), (3, 13), (4, 14), (9, 19)]
+    );
+}
+
+#[rstest]
+#[case::refreshed_on_the_source("-t 100 --state ESTABLISHED", 301..=600)]
+#[case::refreshed_here("-t 9000 --state ESTABLISHED", 8000..=9000)]
+#[case::closed_here("-t 100 --state TIME_WAIT", 0..=100)]
+#[ignore = "needs root"]
+fn second_pass_extends_timeouts(#[case] state: &str, #[case] expected: RangeInclusive<u32>) {
+    let [old, new] = Gateway::pair();
+    old.seed(old.zone, [(1, 11)]);
+    new.namespace.sh(&format!(
+        "conntrack -I -w {} -u SEEN_REPLY -s 10.0.0.1 -d 198.51.100.1 -n 203.0.113.1:11 \
+         -p tcp --sport 1 --dport 80 {state}",
+        new.zone
+    ));
+
+    assert_eq!(new.pull_from(&old, Keep).present, 1);
+    assert!(expected.contains(&new.read_timeout()));
+}
+
+#[rstest]
+#[case::half_closed("-u SEEN_REPLY -p tcp --sport 1 --dport 2 --state CLOSE_WAIT", 1, 0)]
+#[case::closed("-u SEEN_REPLY -p tcp --sport 1 --dport 2 --state TIME_WAIT", 0, 0)]
+#[case::unanswered("-p udp --sport 1 --dport 2", 0, 0)]
+#[case::esp("-u SEEN_REPLY -p 50", 0, 1)]
+#[case::timestamp("-u SEEN_REPLY -p icmp --icmp-type 13 --icmp-code 0 --icmp-id 1", 0, 1)]
+#[ignore = "needs root"]
+fn copies_only_open_connections(
+    #[case] entry: &str,
+    #[case] copied: u32,
+    #[case] unsupported: u32,
+) {
+    let [old, new] = Gateway::pair();
+    let zone = old.zone;
+    old.namespace.sh(&format!(
+        "conntrack -I -w {zone} -t 600 -s 10.0.0.1 -d 10.0.0.2 {entry}"
+    ));
+
+    let counts = new.pull_from(&old, Replace);
+    assert_eq!((counts.copied, counts.unsupported), (copied, unsupported));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn leaves_room_in_the_table() {
+    let [old, mut new] = Gateway::pair();
+    old.seed(old.zone, (1..=200).map(|port| (port, port)));
+    // The size of the table is the same for all namespaces.
+    let size = new.namespace.sh("sysctl -n net.netfilter.nf_conntrack_max");
+    new.host.limits.max_table_usage = 64.0 / size.trim().parse::<f64>().unwrap();
+
+    for on_conflict in [Replace, Keep] {
+        assert_eq!(new.pull_from(&old, on_conflict).without_room, 136);
+        assert_eq!(new.list(new.zone).len(), 64);
+    }
+}
+
+#[rstest]
+#[case::missing(&[])]
+#[case::of_the_host(&[(ZONE, 0)])]
+#[case::shared(&[(ZONE, 1), (OTHER_ZONE, 1)])]
+#[ignore = "needs root"]
+fn needs_a_zone_of_its_own(#[case] numbers: &[(&str, u16)]) {
+    let [old, new] = Gateway::pair();
+    old.seed(old.zone, [(1, 1)]);
+    new.zones
+        .send_replace(Some(Zones::from_iter(numbers.to_vec())));
+
+    assert_eq!(new.pull_from(&old, Replace).without_zone, 1);
+    assert_eq!(new.namespace.sh("conntrack -C").trim(), "0");
+
+    new.seed(0, [(2, 2)]);
+    new.seed(1, [(3, 3)]);
+    let result = old.try_pull(&new.offer(&old), Replace);
+    assert!(
+        matches!(result, Err(PullError::SourceLacksZones)),
+        "{result:?}"
+    );
+    assert_eq!(old.list(old.zone), [(1, 1)]);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn reports_a_userspace_datapath() {
+    let [kernel, userspace] = Gateway::pair();
+    userspace.zones.send_replace(None);
+
+    let result = kernel.try_pull(&userspace.offer(&kernel), Replace);
+    assert!(
+        matches!(result, Err(PullError::SourceUnavailable)),
+        "{result:?}"
+    );
+    let result = userspace.try_pull(&kernel.offer(&userspace), Replace);
+    assert!(matches!(result, Err(PullError::Table(_))), "{result:?}");
+}

@@ -1,0 +1,89 @@
+//! Which routers of a batch go from which gateway to which. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ovn_chassis_api::ids::SystemId;
+use ovn_chassis_ovn::northbound::Candidate;
+
+use crate::gateway::cloud::Cloud;
+use crate::gateway::successors::Hosts;
+use crate::gateway::transaction::Transaction;
+
+/// An old gateway and a new one.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Route {
+    pub source: SystemId,
+    pub destination: SystemId,
+}
+
+/// The names of the routers that take each route.
+pub type Routers = BTreeMap<Route, BTreeSet<String>>;
+
+/// Returns the chassis that each port of a batch is bound to.
+pub fn read_hosts(cloud: &impl Cloud, batch: &Transaction) -> Hosts {
+    let ports = batch.ports();
+    ports
+        .map(|port| (port.clone(), read_host(cloud, port)))
+        .collect()
+}
+
+/// Returns where OVN is going to bind the ports once `batch` is committed. Of equal priorities, it
+/// prefers the greater name (`controller/ha-chassis.c`).
+pub fn predict(cloud: &impl Cloud, hosts: &Hosts, batch: &Transaction) -> Routers {
+    let changes = batch.steps.iter().flat_map(|step| &step.changes);
+    let changed = BTreeMap::from_iter(changes.map(|change| (change.old.row, &change.new)));
+
+    group(cloud, hosts, |_, rows| {
+        let rows = rows
+            .iter()
+            .map(|row| *changed.get(&row.row).unwrap_or(&row));
+        let best = cloud.southbound(|index| {
+            let registered = rows.filter(|row| index.registered(&row.chassis).is_some());
+            registered.max_by_key(|row| (row.priority, &row.chassis))
+        });
+        Some(best.ok()??.chassis.clone())
+    })
+}
+
+/// Returns where the ports have gone since they were on `hosts`.
+pub fn observe(cloud: &impl Cloud, hosts: &Hosts) -> Routers {
+    group(cloud, hosts, |port, _| read_host(cloud, port))
+}
+
+fn read_host(cloud: &impl Cloud, port: &str) -> Option<SystemId> {
+    cloud
+        .southbound(|index| index.bound_chassis(port).cloned())
+        .ok()?
+}
+
+/// Leaves out a port unless both ends are among its candidates. Any chassis can bind a port in the
+/// Southbound database, and must not get at the router's connections that way.
+fn group(
+    cloud: &impl Cloud,
+    hosts: &Hosts,
+    find_destination: impl Fn(&str, &[Candidate]) -> Option<SystemId>,
+) -> Routers {
+    let read_route = |(port, host): (&String, &Option<SystemId>)| {
+        let router = cloud.southbound(|index| index.router_of(port).cloned());
+        let router = router.ok()??;
+        let rows = cloud.northbound(|index| index.effective_rows(port)).ok()?;
+        let source = host.clone()?;
+        let destination = find_destination(port, &rows)?;
+
+        let is_candidate = |id: &SystemId| rows.iter().any(|row| row.chassis == *id);
+        let is_valid = source != destination && is_candidate(&source) && is_candidate(&destination);
+        is_valid.then_some((
+            Route {
+                source,
+                destination,
+            },
+            router,
+        ))
+    };
+
+    let mut routers = Routers::new();
+    for (route, router) in hosts.iter().filter_map(read_route) {
+        routers.entry(route).or_default().insert(router);
+    }
+    routers
+}

@@ -1,0 +1,138 @@
+//! The connections of the model, and the agents' part in their transfer.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use ovn_chassis_api::{
+    ConnectionTransfer, TransferAction, TransferEndpoint, TransferProblem, TransferResult,
+};
+
+use super::world::{GATEWAYS, MAX_LAG, World};
+
+/// How long an agent tries to reach its peer.
+pub const CONNECT_SECONDS: i64 = 6;
+
+/// Each router opens one connection per second, on the gateway that hosts its port. It is named
+/// after the number of that port.
+#[derive(Default)]
+pub struct Connections {
+    /// The seconds in which the connections were opened, by gateway and port.
+    tables: BTreeMap<(usize, usize), BTreeSet<i64>>,
+    /// When each transfer was first seen, by ID.
+    started: BTreeMap<String, i64>,
+    /// How long a transfer takes, in addition to the lag of the report.
+    pub duration: i64,
+    /// A firewall drops all transfers.
+    pub is_blocked: bool,
+}
+
+impl Connections {
+    pub fn tick(&mut self, world: &mut World) {
+        if !world.chassis.transfers_connections() {
+            return;
+        }
+        for (number, port) in world.databases.ports.iter().enumerate() {
+            if let Some(host) = port.host {
+                self.tables
+                    .entry((host, number))
+                    .or_default()
+                    .insert(world.second);
+            }
+        }
+        for gateway in 0..GATEWAYS {
+            if world.machines[gateway].can_report() {
+                self.run_agent(world, gateway);
+            }
+        }
+    }
+
+    /// Returns the second in which the oldest connection was opened that its gateway lacks.
+    pub fn oldest_missing(&self, world: &World) -> Option<i64> {
+        let missing = self.tables.iter().filter_map(|((_, port), seconds)| {
+            let host = world.databases.ports[*port].host?;
+            seconds.difference(&self.tables[&(host, *port)]).next()
+        });
+        missing.min().copied()
+    }
+
+    fn run_agent(&mut self, world: &mut World, gateway: usize) {
+        let node = world.machines[gateway].chassis_node.clone();
+        let transfers = node.lifecycle().transfers.iter();
+        let incoming = transfers.filter(|transfer| transfer.action != TransferAction::Send);
+        let results = Vec::from_iter(incoming.filter_map(|transfer| {
+            let known = node.transfer_results().iter().find(|r| r.id == transfer.id);
+            known
+                .cloned()
+                .or_else(|| self.pull(world, gateway, transfer))
+        }));
+
+        if results != node.transfer_results() {
+            world.machines[gateway].status().transfer_results = results;
+            world.has_changed = true;
+        }
+    }
+
+    /// Returns `None` while the transfer is running.
+    fn pull(
+        &mut self,
+        world: &World,
+        gateway: usize,
+        transfer: &ConnectionTransfer,
+    ) -> Option<TransferResult> {
+        let start = *self
+            .started
+            .entry(transfer.id.clone())
+            .or_insert(world.second);
+        let age = world.second - start - world.machines[gateway].lag.min(MAX_LAG);
+        let mut result = TransferResult {
+            id: transfer.id.clone(),
+            ..TransferResult::default()
+        };
+
+        let source: usize = transfer.fingerprint.parse().unwrap();
+        let mut offers = world.machines[source]
+            .chassis_node
+            .lifecycle()
+            .transfers
+            .iter();
+        let offer = offers.find(|o| o.id == transfer.id && o.fingerprint == gateway.to_string());
+        let Some(offer) = offer.filter(|_| world.machines[source].can_report() && !self.is_blocked)
+        else {
+            result.problem = Some(TransferProblem::Unreachable);
+            return (age >= CONNECT_SECONDS).then_some(result);
+        };
+        if age < self.duration {
+            return None;
+        }
+
+        for port in offer.routers.iter().map(|name| name.parse().unwrap()) {
+            let table = self.tables.entry((source, port)).or_default();
+            // The newest connection misses the dump.
+            let seconds = Vec::from_iter(table.range(..world.second).copied());
+            result.transferred += seconds.len() as i32;
+            self.tables
+                .entry((gateway, port))
+                .or_default()
+                .extend(seconds);
+        }
+        Some(result)
+    }
+}
+
+/// Sets `spec.drain.transferConnections`. The fingerprint of each gateway is its index.
+pub fn enable(world: &mut World) {
+    let drain = Arc::make_mut(&mut world.chassis)
+        .spec
+        .drain
+        .get_or_insert_default();
+    drain.transfer_connections = true;
+    for (index, machine) in world.machines.iter_mut().enumerate().take(GATEWAYS) {
+        let spec = &mut Arc::make_mut(&mut machine.chassis_node).spec;
+        spec.transfer_connections = true;
+        spec.node_ip = Some(format!("192.0.2.{index}"));
+        machine.status().transfer_endpoint = Some(TransferEndpoint {
+            port: 9479,
+            fingerprint: index.to_string(),
+        });
+    }
+}

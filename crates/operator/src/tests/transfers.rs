@@ -1,0 +1,213 @@
+//! Fixed histories with `spec.drain.transferConnections`.
+
+use ovn_chassis_api::{NodePhase, TransferProblem};
+use rstest::rstest;
+
+use super::connections::{CONNECT_SECONDS, enable};
+use super::leader::BUDGET_SECONDS;
+use super::world::{Fault, Request};
+use super::{Event, Simulation, invariants};
+
+/// The longest wait for one transfer.
+const LIMIT_SECONDS: i64 = 15;
+/// Until the next barrier has been passed, and the agents have seen the next transfer.
+const BARRIER_SECONDS: i64 = 3;
+
+impl Simulation {
+    fn with_transfers(mut self) -> Self {
+        enable(&mut self.world);
+        self.wait(5);
+        self
+    }
+
+    /// Runs until the nodes are in `phase`, and returns the seconds that took.
+    fn request(
+        &mut self,
+        nodes: &[usize],
+        request: Request,
+        phase: NodePhase,
+        check: impl Fn(&Self),
+    ) -> i64 {
+        let start = self.world.second;
+        for node in nodes {
+            self.apply(&Event::Ask(*node, request));
+        }
+        while nodes.iter().any(|node| self.phase(*node) != phase) {
+            self.wait(1);
+            check(self);
+            assert!(
+                self.world.second < start + 2 * BUDGET_SECONDS,
+                "{request:?} is stuck"
+            );
+        }
+        self.world.second - start
+    }
+
+    fn park(&mut self) -> i64 {
+        self.request(&[0], Request::Park, NodePhase::Parked, |_| {})
+    }
+
+    fn oldest_missing(&self) -> Option<i64> {
+        self.connections.oldest_missing(&self.world)
+    }
+
+    fn problems(&self, node: usize) -> Vec<TransferProblem> {
+        let placement = &self.world.machines[node].chassis_node.lifecycle().placement;
+        let failures = &placement.last_transfer.as_ref().unwrap().failures;
+        failures.iter().map(|failure| failure.reason).collect()
+    }
+}
+
+#[rstest]
+#[case::several_successors(Simulation::default(), &[0])]
+#[case::two_moves_to_one_successor(Simulation::with_ports(&[&[0, 1][..], &[2, 1]].repeat(9)), &[0, 2])]
+#[case::end_of_the_budget(Simulation::with_slow_successor(), &[0])]
+fn connections_arrive_before_their_ports(#[case] simulation: Simulation, #[case] nodes: &[usize]) {
+    let mut simulation = simulation.with_transfers();
+    for (request, phase) in [
+        (Request::Park, NodePhase::Parked),
+        (Request::Release, NodePhase::Active),
+        (Request::RemoveLabel, NodePhase::Evacuated),
+    ] {
+        let start = simulation.world.second;
+        let duration = simulation.request(nodes, request, phase, |simulation| {
+            assert!(
+                simulation
+                    .oldest_missing()
+                    .is_none_or(|second| second > start)
+            );
+        });
+
+        assert_eq!(simulation.oldest_missing(), None, "{request:?}");
+        assert_eq!(simulation.problems(nodes[0]), []);
+        assert!(duration <= BUDGET_SECONDS + 2 * LIMIT_SECONDS, "{duration}");
+    }
+    invariants::check_converged(&simulation.world).unwrap();
+}
+
+/// The gateways of port 6 are the nodes 2, 3 and 0.
+#[test]
+fn connections_follow_an_unclaimed_port() {
+    let mut simulation = Simulation::default().with_transfers();
+    simulation.apply(&Event::Fail(3, Fault::NoClaims, 3600));
+    simulation.request(&[2], Request::Park, NodePhase::Parked, |_| {});
+
+    assert_eq!(simulation.world.databases.ports[6].host, Some(0));
+    assert_eq!(simulation.oldest_missing(), None);
+}
+
+#[rstest]
+#[case::older(
+    |s: &mut Simulation| s.world.machines[1].status().transfer_endpoint = None,
+    TransferProblem::NotOffered,
+    0
+)]
+#[case::unreachable(
+    |s: &mut Simulation| s.connections.is_blocked = true,
+    TransferProblem::Unreachable,
+    2 * (CONNECT_SECONDS + BARRIER_SECONDS)
+)]
+#[case::slow(
+    |s: &mut Simulation| s.connections.duration = 3600,
+    TransferProblem::TimedOut,
+    2 * (LIMIT_SECONDS + BARRIER_SECONDS)
+)]
+fn failing_peer_delays_a_move_at_most_twice(
+    #[case] fail: fn(&mut Simulation),
+    #[case] problem: TransferProblem,
+    #[case] max_delay: i64,
+) {
+    let ports = [&[0, 1][..]; 100];
+    let mut simulation = Simulation::with_ports(&ports).with_transfers();
+    fail(&mut simulation);
+
+    let delay = simulation.park() - Simulation::with_ports(&ports).park();
+    assert!(delay <= max_delay, "{delay}");
+    assert_eq!(simulation.count_ports(1), 100);
+    assert_eq!(simulation.problems(0), [problem]);
+}
+
+#[test]
+fn slow_transfers_fit_into_the_budget() {
+    let mut simulation = Simulation::with_ports(&[&[0, 1][..]; 100]).with_transfers();
+    simulation.connections.duration = 11;
+
+    let duration = simulation.park();
+    assert!(duration <= BUDGET_SECONDS + 2 * LIMIT_SECONDS, "{duration}");
+    assert_eq!(simulation.oldest_missing(), None);
+}
+
+#[test]
+fn failure_that_a_retry_makes_up_for_is_not_reported() {
+    let mut simulation = Simulation::with_ports(&[&[0, 1]]).with_transfers();
+    simulation.connections.is_blocked = true;
+    simulation.apply(&Event::Ask(0, Request::Park));
+    simulation.wait(CONNECT_SECONDS + 2 * BARRIER_SECONDS);
+    simulation.connections.is_blocked = false;
+
+    simulation.park();
+    assert_eq!(simulation.oldest_missing(), None);
+    assert_eq!(simulation.problems(0), []);
+}
+
+#[test]
+fn new_leader_reports_earlier_failures() {
+    let mut simulation = Simulation::with_ports(&[&[0, 1][..]; 9]).with_transfers();
+    simulation.connections.is_blocked = true;
+    simulation.apply(&Event::Ask(0, Request::Park));
+    while simulation.count_ports(1) == 0 {
+        simulation.wait(1);
+    }
+    simulation.connections.is_blocked = false;
+    simulation.apply(&Event::NewLeader);
+
+    simulation.park();
+    assert_eq!(simulation.problems(0), [TransferProblem::Unreachable]);
+}
+
+#[test]
+fn failover_waits_for_no_transfer() {
+    let mut simulation = Simulation::default().with_transfers();
+    simulation.connections.duration = 3600;
+    simulation.apply(&Event::Ask(0, Request::Park));
+    simulation.wait(4);
+    assert_eq!(simulation.count_ports(0), 4);
+
+    simulation.apply(&Event::Fail(0, Fault::Uplink, 3600));
+    simulation.wait(2);
+    assert_eq!(simulation.count_ports(0), 0);
+}
+
+/// Its barrier was passed before the transfer, and proves nothing by the end of that.
+#[test]
+fn successor_that_falls_silent_in_a_transfer_gets_no_ports() {
+    let mut simulation = Simulation::with_ports(&[&[0, 1]]).with_transfers();
+    simulation.connections.duration = 5;
+    simulation.apply(&Event::Ask(0, Request::Park));
+    simulation.wait(4);
+    simulation.apply(&Event::Fail(1, Fault::Silent, 3600));
+    simulation.apply(&Event::Fail(1, Fault::Uplink, 3600));
+
+    simulation.wait(BUDGET_SECONDS);
+    assert_eq!(simulation.count_ports(0), 1);
+}
+
+#[test]
+fn chassis_that_steals_a_port_gets_no_transfer() {
+    let mut simulation = Simulation::with_ports(&[&[0, 1]]).with_transfers();
+    simulation.apply(&Event::Ask(0, Request::Park));
+    while simulation.world.choice(0) != Some(1) {
+        simulation.wait(1);
+    }
+
+    let Simulation {
+        world,
+        leader,
+        monitor,
+        ..
+    } = &mut simulation;
+    world.databases.bind(0, Some(2));
+    world.has_changed = true;
+    leader.run(world, monitor).unwrap();
+    assert_eq!(world.machines[2].chassis_node.lifecycle().transfers, []);
+}

@@ -1,0 +1,61 @@
+//! Translates between OVN's routers and the zones of a transfer. Pure.
+
+use ovn_chassis_api::{ConnectionTransfer, TransferProblem, TransferResult};
+use ovn_chassis_conntrack::{Counts, PullError, Transfer, Zones};
+use ovn_chassis_ovsdb::Replica;
+
+use crate::ovs::datapath::integration_bridge;
+
+/// Returns the zones that `ovn-controller` has allocated, or `None` if the integration bridge does
+/// not use the kernel datapath. See `external_ids:ct-zone-*` in ovn-controller(8).
+pub fn parse_zones(replica: &Replica) -> Option<Zones> {
+    let name = integration_bridge(replica.table("Open_vSwitch").values().next()?);
+    let mut bridges = replica.table("Bridge").values();
+    let bridge = bridges.find(|row| row.text("name").ok() == Some(name))?;
+    if !matches!(bridge.text("datapath_type").ok()?, "" | "system") {
+        return None;
+    }
+
+    let entries = bridge.text_map("external_ids").ok()?.into_iter();
+    let zones = entries
+        .filter_map(|(key, value)| Some((key.strip_prefix("ct-zone-")?, value.parse().ok()?)));
+    Some(zones.collect())
+}
+
+/// A router has one zone for SNAT, and one for DNAT and load balancers.
+pub fn parse_transfer(assigned: &ConnectionTransfer) -> Option<Transfer> {
+    let routers = assigned.routers.iter();
+    let zones = routers.flat_map(|router| [format!("{router}_snat"), format!("{router}_dnat")]);
+    Some(Transfer {
+        id: assigned.id.clone(),
+        address: assigned.address.parse().ok()?,
+        fingerprint: assigned.fingerprint.clone(),
+        zones: zones.collect(),
+    })
+}
+
+pub fn build_result(id: String, counts: Counts, error: Option<&PullError>) -> TransferResult {
+    let problem = match error {
+        Some(PullError::Unreachable(_)) => Some(TransferProblem::Unreachable),
+        Some(PullError::TimedOut) => Some(TransferProblem::TimedOut),
+        Some(PullError::Interrupted(_) | PullError::InvalidEntry) => {
+            Some(TransferProblem::Interrupted)
+        }
+        Some(PullError::SourceUnavailable | PullError::Table(_)) => {
+            Some(TransferProblem::ConntrackUnavailable)
+        }
+        _ if counts.without_room > 0 => Some(TransferProblem::TableFull),
+        Some(PullError::SourceLacksZones) => Some(TransferProblem::ZoneMissing),
+        None if counts.without_zone > 0 => Some(TransferProblem::ZoneMissing),
+        None if counts.conflicting > 0 => Some(TransferProblem::Conflict),
+        None if counts.unsupported > 0 => Some(TransferProblem::UnsupportedProtocol),
+        None => None,
+    };
+    let limit = |count: u32| count.try_into().unwrap_or(i32::MAX);
+    TransferResult {
+        id,
+        transferred: limit(counts.copied + counts.present),
+        missed: limit(counts.missed()),
+        problem,
+    }
+}

@@ -1,0 +1,222 @@
+//! Two agents transfer connections. They share the host's table, and have different zones in it.
+
+use std::process::Command;
+use std::time::Instant;
+
+use serde_json::{Value, json};
+use test_support::daemon::run;
+use test_support::kube_api::OVN_CHASSIS_NODE;
+use test_support::world::{DEFAULT_TIMEOUT, World};
+use test_support::{poll_steadily_until, poll_until_true};
+
+use crate::fixture::{Fixture, NODE};
+
+const NODES: [&str; 2] = [NODE, "node-b"];
+/// The destination of all entries, so that no others are deleted.
+const SERVER: &str = "198.51.100.66";
+
+fn sh(script: &str) -> String {
+    run(Command::new("sh").args(["-c", script]), DEFAULT_TIMEOUT).unwrap()
+}
+
+struct Gateways {
+    world: World,
+    /// Unique to the test. It selects the addresses and the zones.
+    number: usize,
+}
+
+impl Gateways {
+    fn start(test: &str, number: usize) -> Self {
+        let mut world = Fixture::new(test).world;
+        world.add_node(NODES[1], true, false);
+        let mut gateways = Self { world, number };
+        gateways.delete_entries();
+
+        for (index, node) in NODES.into_iter().enumerate() {
+            let [snat, dnat] = gateways.zones(index);
+            let spec = json!({
+                "chassisName": gateways.world.chassis,
+                "nodeName": node,
+                "nodeIP": gateways.ip(index),
+                "gateway": true,
+                "transferConnections": true,
+            });
+            let world = &mut gateways.world;
+            let object = json!({"metadata": {"name": node}, "spec": spec});
+            world
+                .kube
+                .create(OVN_CHASSIS_NODE, &world.namespace, object);
+            let bridge = format!(
+                "add-br br-int -- set Bridge br-int external_ids:ct-zone-lr0_snat={snat} \
+                 external_ids:ct-zone-lr0_dnat={dnat}"
+            );
+            world.node(node).vsctl(&Vec::from_iter(bridge.split(' ')));
+            world.start_agent(node);
+        }
+        poll_until_true("the endpoints", DEFAULT_TIMEOUT, || {
+            (0..2).all(|index| gateways.status(index)["transferEndpoint"].is_object())
+        });
+        gateways
+    }
+
+    fn ip(&self, index: usize) -> String {
+        format!("127.66.{}.{}", self.number, index + 1)
+    }
+
+    fn zones(&self, index: usize) -> [usize; 2] {
+        [0, 1].map(|zone| 60000 + 4 * self.number + 2 * index + zone)
+    }
+
+    fn status(&self, index: usize) -> Value {
+        self.world.chassis_node(NODES[index]).unwrap()["status"].take()
+    }
+
+    /// Adds entries with SNAT to a zone. Returns the seconds that conntrack(8) took for it.
+    fn seed(&self, zone: usize, count: usize) -> f64 {
+        let lines = (1..=count).map(|port| {
+            format!(
+                "-I -w {zone} -t 600 -u SEEN_REPLY,ASSURED -s 10.0.0.1 -d {SERVER} -p tcp \
+                 --sport {port} --dport 80 --state ESTABLISHED -n 203.0.113.1:{port}\n"
+            )
+        });
+        let file = self.world.node(NODE).dir.join("entries");
+        std::fs::write(&file, String::from_iter(lines)).unwrap();
+
+        let start = Instant::now();
+        sh(&format!("conntrack -R {}", file.display()));
+        start.elapsed().as_secs_f64()
+    }
+
+    fn count_entries(&self, index: usize) -> [usize; 2] {
+        let count = |zone| sh(&format!("conntrack -L -w {zone} 2>/dev/null | wc -l"));
+        self.zones(index)
+            .map(|zone| count(zone).trim().parse().unwrap())
+    }
+
+    fn delete_entries(&self) {
+        for zone in [self.zones(0), self.zones(1)].concat() {
+            sh(&format!(
+                "conntrack -D -w {zone} -d {SERVER} >/dev/null || true"
+            ));
+        }
+    }
+
+    /// Assigns a transfer from the first gateway to the second, which learns of it first. Returns
+    /// its result.
+    fn transfer(&self, id: &str, action: &str) -> Value {
+        for (index, peer, action) in [(1, 0, action), (0, 1, "Send")] {
+            let endpoint = self.status(peer)["transferEndpoint"].take();
+            let transfer = json!({
+                "id": id,
+                "moveOf": "id-a",
+                "action": action,
+                "address": format!("{}:{}", self.ip(peer), endpoint["port"]),
+                "fingerprint": endpoint["fingerprint"],
+                "routers": ["lr0"],
+            });
+            let status = json!({"lifecycle": {"transfers": [transfer]}});
+            self.world.merge_node_status(NODES[index], status);
+        }
+        poll_steadily_until("the result", DEFAULT_TIMEOUT, || {
+            let result = self.status(1)["transferResults"][0].clone();
+            if result["id"] == id {
+                Ok(result)
+            } else {
+                Err(result)
+            }
+        })
+    }
+
+    fn is_listening(&self) -> bool {
+        !sh(&format!("ss -Hltn src {}", self.ip(0)))
+            .trim()
+            .is_empty()
+    }
+}
+
+impl Drop for Gateways {
+    fn drop(&mut self) {
+        self.delete_entries();
+    }
+}
+
+#[test]
+fn successor_gets_both_zones_of_a_router() {
+    let gateways = Gateways::start("agent-transfer", 1);
+    let [snat, dnat] = gateways.zones(0);
+    gateways.seed(snat, 3);
+    assert!(!gateways.is_listening());
+
+    let result = gateways.transfer("first", "Replace");
+    assert_eq!(
+        result,
+        json!({"id": "first", "transferred": 3, "missed": 0})
+    );
+    gateways.seed(dnat, 2);
+    assert_eq!(gateways.transfer("second", "Add")["transferred"], 5);
+    assert_eq!(gateways.count_entries(1), [3, 2]);
+    assert!(gateways.is_listening());
+
+    for node in NODES {
+        let status = json!({"lifecycle": {"transfers": null}});
+        gateways.world.merge_node_status(node, status);
+    }
+    poll_until_true("the end of the transfers", DEFAULT_TIMEOUT, || {
+        !gateways.is_listening() && gateways.status(1)["transferResults"].is_null()
+    });
+}
+
+#[test]
+fn result_says_why_connections_are_missing() {
+    let gateways = Gateways::start("agent-no-transfer", 2);
+    gateways.seed(gateways.zones(0)[0], 3);
+
+    for (node, change, problem, missed) in [
+        (
+            NODES[1],
+            "external_ids:ct-zone-lr0_snat=0",
+            "ZoneMissing",
+            3,
+        ),
+        (NODES[0], "datapath_type=netdev", "ConntrackUnavailable", 0),
+    ] {
+        gateways
+            .world
+            .node(node)
+            .vsctl(&["set", "Bridge", "br-int", change]);
+        let expected = json!({"id": node, "transferred": 0, "missed": missed, "problem": problem});
+        assert_eq!(gateways.transfer(node, "Replace"), expected);
+    }
+}
+
+#[test]
+#[ignore = "a benchmark: make bench-transfer"]
+fn duration_and_memory() {
+    const ENTRIES: usize = 100_000;
+    let gateways = Gateways::start("agent-transfer-time", 3);
+    let agents = NODES.map(|node| gateways.world.node(node).agent.as_ref().unwrap());
+    let seconds = gateways
+        .zones(0)
+        .map(|zone| gateways.seed(zone, ENTRIES / 2));
+    println!(
+        "baseline, conntrack -R of {ENTRIES} entries: {:.2} s",
+        seconds.iter().sum::<f64>()
+    );
+    println!(
+        "baseline, idle agents: {:?} kB",
+        agents.map(|agent| agent.memory_kb("VmRSS"))
+    );
+
+    for (id, action) in [
+        ("first", "Replace"),
+        ("second", "Add"),
+        ("return", "Replace"),
+    ] {
+        let start = Instant::now();
+        let result = gateways.transfer(id, action);
+        let duration = start.elapsed();
+        let peaks = agents.map(|agent| agent.memory_kb("VmHWM"));
+        println!("{result}: {duration:.2?}, peak of source and destination: {peaks:?} kB");
+        assert_eq!(result["transferred"], ENTRIES);
+    }
+}

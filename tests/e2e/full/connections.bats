@@ -1,0 +1,57 @@
+#!/usr/bin/env bats
+# Idle connections through planned moves. node-a is the active gateway and node-b the standby.
+
+source "$BATS_TEST_DIRNAME/../helpers.bash"
+
+KINDS=(download=2 ipv6=2 remapped=2 balanced=24 forwarded=2 udp=2)
+
+setup_file() {
+  deploy_with_gateways
+  "$BENCH/topology/services"
+}
+
+# move park|unpark REGEX: the command must print something like this about the connections.
+move() {
+  assert_output_matches "$1 reports the connections" "$2" ovn-chassis "$1" node-a
+  eventually 60 'vm3 reaches the provider network' can_reach vm3 outside
+}
+
+@test "connections survive repeated parks and returns" {
+  open_connections "${KINDS[@]}"
+
+  for command in park unpark park unpark; do
+    move $command 'transferred [0-9]{2,} connections'
+    assert_connections_work
+    # Only the current gateway has seen these.
+    connections open "${KINDS[@]}"
+  done
+
+  assert_output 'no transfer had a problem' '' \
+    k get events --field-selector reason=ConnectionsNotTransferred -o jsonpath='{.items[*].message}'
+  for node in node-a node-b; do
+    eventually 30 "$node has closed its port" output_is '' guest-exec -n $node 'ss -Hltn sport 9479'
+  done
+}
+
+@test "without the field, a park ends every connection" {
+  defer set_transfer true
+  set_transfer false
+  open_connections "${KINDS[@]}"
+
+  defer ovn-chassis unpark node-a
+  move park '^node/node-a parked$'
+
+  assert_output 'no connection works' "${KINDS[*]/=/=0/}" connections check 20
+}
+
+@test "a firewall between the gateways does not stop a park" {
+  defer guest-exec -n node-a 'nft delete table firewall'
+  guest-exec -n node-a \
+    'nft "table firewall { chain input { type filter hook input priority 0; tcp dport 9479 drop; }; }"'
+  start_flows 'north-south:vm3>outside'
+
+  move park 'transferred 0 connections; Unreachable from node-a to node-b: allow TCP'
+  move unpark 'transferred [1-9]'
+
+  assert_loss "north-south=$MAX_PLANNED_LOSS"
+}
