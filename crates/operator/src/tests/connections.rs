@@ -24,6 +24,8 @@ pub struct Connections {
     pub duration: i64,
     /// A firewall drops all transfers.
     pub is_blocked: bool,
+    /// What the agents report of a transfer that got through.
+    pub problem: Option<TransferProblem>,
 }
 
 impl Connections {
@@ -86,6 +88,7 @@ impl Connections {
         let age = world.second - start - world.machines[gateway].lag.min(MAX_LAG);
         let mut result = TransferResult {
             id: transfer.id.clone(),
+            problem: self.problem,
             ..TransferResult::default()
         };
 

@@ -1,6 +1,6 @@
 //! Fixed histories with `spec.drain.transferConnections`.
 
-use ovn_chassis_api::{NodePhase, TransferProblem};
+use ovn_chassis_api::{NodePhase, TransferProblem, TransferSummary};
 use rstest::rstest;
 
 use super::connections::{CONNECT_SECONDS, enable};
@@ -47,13 +47,24 @@ impl Simulation {
         self.request(&[0], Request::Park, NodePhase::Parked, |_| {})
     }
 
+    fn park_until_first_batch(&mut self) {
+        self.apply(&Event::Ask(0, Request::Park));
+        while self.world.choice(0) != Some(1) {
+            self.wait(1);
+        }
+    }
+
     fn oldest_missing(&self) -> Option<i64> {
         self.connections.oldest_missing(&self.world)
     }
 
-    fn problems(&self, node: usize) -> Vec<TransferProblem> {
+    fn summary(&self, node: usize) -> &TransferSummary {
         let placement = &self.world.machines[node].chassis_node.lifecycle().placement;
-        let failures = &placement.last_transfer.as_ref().unwrap().failures;
+        placement.last_transfer.as_ref().unwrap()
+    }
+
+    fn problems(&self, node: usize) -> Vec<TransferProblem> {
+        let failures = &self.summary(node).failures;
         failures.iter().map(|failure| failure.reason).collect()
     }
 }
@@ -150,6 +161,29 @@ fn failure_that_a_retry_makes_up_for_is_not_reported() {
     assert_eq!(simulation.problems(0), []);
 }
 
+/// The new gateway may have reset connections before the second pass brought them.
+#[test]
+fn second_pass_does_not_hide_an_incomplete_first() {
+    let mut simulation = Simulation::with_ports(&[&[0, 1]]).with_transfers();
+    simulation.connections.problem = Some(TransferProblem::TimedOut);
+    simulation.park_until_first_batch();
+    simulation.connections.problem = None;
+
+    simulation.park();
+    assert_eq!(simulation.problems(0), [TransferProblem::TimedOut]);
+}
+
+#[test]
+fn first_pass_counts_without_a_second() {
+    let mut simulation = Simulation::with_ports(&[&[0, 1]]).with_transfers();
+    simulation.park_until_first_batch();
+    simulation.world.machines[1].status().transfer_endpoint = None;
+
+    simulation.park();
+    assert_eq!(simulation.problems(0), [TransferProblem::NotOffered]);
+    assert!(simulation.summary(0).transferred > 0);
+}
+
 #[test]
 fn new_leader_reports_earlier_failures() {
     let mut simulation = Simulation::with_ports(&[&[0, 1][..]; 9]).with_transfers();
@@ -195,10 +229,7 @@ fn successor_that_falls_silent_in_a_transfer_gets_no_ports() {
 #[test]
 fn chassis_that_steals_a_port_gets_no_transfer() {
     let mut simulation = Simulation::with_ports(&[&[0, 1]]).with_transfers();
-    simulation.apply(&Event::Ask(0, Request::Park));
-    while simulation.world.choice(0) != Some(1) {
-        simulation.wait(1);
-    }
+    simulation.park_until_first_batch();
 
     let Simulation {
         world,

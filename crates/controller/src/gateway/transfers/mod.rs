@@ -178,33 +178,33 @@ impl Transfers {
         self.pass = Some(pass);
     }
 
-    /// Only the last pass of a batch enters the summary, because it sees all connections again.
-    fn record_result(&mut self, cloud: &impl Cloud, route: Route, mut result: TransferResult) {
+    /// The summary gets the problems of both passes of a batch. It gets the counts of the second,
+    /// which sees all connections again, unless that was cut short.
+    fn record_result(&mut self, cloud: &impl Cloud, route: Route, result: TransferResult) {
         let failed = self.failed_passes.entry(route.clone()).or_default();
         *failed = if has_failed(&result) { *failed + 1 } else { 0 };
         if self.stage == Stage::Before && *failed < MAX_FAILED_PASSES {
             self.first_results.insert(route, result);
             return;
         }
-        if let Some(first) = self.first_results.remove(&route)
-            && has_failed(&result)
-        {
-            result.transferred = first.transferred;
-            result.missed = first.missed;
-        }
+        let first = self.first_results.remove(&route).unwrap_or_default();
+        let is_cut_short = result.problem.is_some()
+            && result.missed == 0
+            && result.transferred < first.transferred;
+        let counted = if is_cut_short { &first } else { &result };
 
         self.summary.take_if(|earlier| earlier.is_complete());
         let summary = self.summary.get_or_insert_default();
-        summary.transferred += i64::from(result.transferred.max(0));
-        summary.missed += i64::from(result.missed.max(0));
-        if let Some(reason) = result.problem
-            && summary.failures.iter().all(|known| known.reason != reason)
-        {
-            summary.failures.push(TransferFailure {
-                reason,
-                source: cloud.display_name(&route.source),
-                destination: cloud.display_name(&route.destination),
-            });
+        summary.transferred += i64::from(counted.transferred.max(0));
+        summary.missed += i64::from(counted.missed.max(0));
+        for reason in first.problem.into_iter().chain(result.problem) {
+            if summary.failures.iter().all(|known| known.reason != reason) {
+                summary.failures.push(TransferFailure {
+                    reason,
+                    source: cloud.display_name(&route.source),
+                    destination: cloud.display_name(&route.destination),
+                });
+            }
         }
     }
 }
