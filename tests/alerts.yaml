@@ -327,3 +327,18 @@ tests:
       exp_annotations:
         summary: The agent of gateway a does not report, so the node gets no ports and its failures go unnoticed
         runbook: docs/troubleshooting.md#a-node-is-not-ready
+- name: connections were not transferred
+  interval: 1m
+  input_series:
+  - {series: 'ovn_chassis_controller_connection_transfer_failures_total{reason="Conflict"}', values: 0+1x90}
+  - {series: 'ovn_chassis_controller_connection_transfer_failures_total{reason="Unreachable"}', values: 0x10 1x80}
+  alert_rule_test:
+  - {alertname: OVNChassisConnectionsNotTransferred, eval_time: 9m}
+  - {alertname: OVNChassisConnectionsNotTransferred, eval_time: 80m}
+  - alertname: OVNChassisConnectionsNotTransferred
+    eval_time: 12m
+    exp_alerts:
+    - exp_labels: {severity: warning, reason: Unreachable}
+      exp_annotations:
+        summary: Gateway ports have moved without some of their connections (Unreachable)
+        runbook: docs/connections.md#check-the-result

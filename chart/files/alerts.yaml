@@ -65,6 +65,14 @@ groups:
     annotations:
       summary: The conntrack table of node {{ $labels.node }} is {{ $value | humanizePercentage }} full
       runbook: docs/troubleshooting.md#the-conntrack-table-is-nearly-full
+  # Nothing can be done about the other two reasons.
+  - alert: OVNChassisConnectionsNotTransferred
+    expr: |
+      sum by (reason) (increase(ovn_chassis_controller_connection_transfer_failures_total{reason!~"Conflict|UnsupportedProtocol"}[1h])) > 0
+    labels: {severity: warning}
+    annotations:
+      summary: Gateway ports have moved without some of their connections ({{ $labels.reason }})
+      runbook: docs/connections.md#check-the-result
   - alert: OVNChassisAgentDown
     expr: max by (node) (up{job=~".*ovn-chassis", node!=""}) == 0
     for: 10m

@@ -75,6 +75,10 @@ fn move_waits_for_both_passes_and_reports_them() {
             r#"connection_transfer_failures_total{reason="TableFull"}"#,
             1.0,
         ),
+        (
+            r#"connection_transfer_failures_total{reason="Unreachable"}"#,
+            0.0,
+        ),
     ] {
         assert_eq!(metrics[series], value, "{series}");
     }

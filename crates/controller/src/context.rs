@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod};
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use ovn_chassis_api::ids::SystemId;
-use ovn_chassis_api::{OVNCentral, OVNChassis, OVNChassisNode, TransferSummary};
+use ovn_chassis_api::{OVNCentral, OVNChassis, OVNChassisNode, TransferProblem, TransferSummary};
 use ovn_chassis_ovsdb::{ClientError, TlsMaterial};
 use ovn_chassis_runtime::k8s::cache::UnreadableObject;
 use ovn_chassis_runtime::k8s::{
@@ -80,6 +80,15 @@ pub struct Counters {
 }
 
 impl Counters {
+    /// Exports every series with 0. Otherwise Prometheus would not see its first increase.
+    pub fn initialize_transfers(&self) {
+        self.count_transfer(&TransferSummary::default());
+        for reason in TransferProblem::ALL {
+            let labels = [("reason", reason.into())];
+            self.transfer_failures.get_or_create(&labels).inc_by(0);
+        }
+    }
+
     /// Counts the connections and the problems of one move.
     pub fn count_transfer(&self, summary: &TransferSummary) {
         for (outcome, count) in [

@@ -96,6 +96,7 @@ impl ControllerMetrics {
                 Family::default(),
             ),
         };
+        counters.initialize_transfers();
 
         Self {
             counters,

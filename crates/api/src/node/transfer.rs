@@ -6,7 +6,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
-use strum::IntoStaticStr;
+use strum::{IntoStaticStr, VariantArray};
 
 use crate::lists::format_count;
 
@@ -71,7 +71,18 @@ pub struct TransferResult {
 }
 
 /// Why connections were not transferred.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, IntoStaticStr)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    PartialEq,
+    Eq,
+    Serialize,
+    Deserialize,
+    JsonSchema,
+    IntoStaticStr,
+    VariantArray,
+)]
 pub enum TransferProblem {
     NotOffered,
     BatchTooLarge,
@@ -86,6 +97,9 @@ pub enum TransferProblem {
 }
 
 impl TransferProblem {
+    /// Every reason.
+    pub const ALL: &[Self] = Self::VARIANTS;
+
     fn explain(self) -> &'static str {
         match self {
             Self::NotOffered => {
