@@ -57,6 +57,7 @@ seed_entries() {
     for ((port = 1; port <= count; port++)); do
       echo "-I -w ${zones[port % ${#zones[@]}]} -t 86400 -u SEEN_REPLY,ASSURED -s 192.168.71.10" \
         "-d 198.51.100.1 -p tcp --sport $port --dport 80 --state ESTABLISHED -n 172.30.0.1:$port"
-    done | conntrack -R -
+    done >/tmp/entries
+    conntrack -R /tmp/entries
     test "$(conntrack -C)" -ge $count'
 }
