@@ -25,8 +25,10 @@ export LAB_RAFT_MEMBERS=${LAB_RAFT_MEMBERS:-3}
 # The packages of tools.txt.
 export LAB_TOOLS=$LAB_CACHE/tools
 export LAB_BIN=$LAB_TOOLS/bin
+# The guest's kernel: empty for the default of the host's Debian release, or a series such as 6.12.
+export LAB_LINUX=${LAB_LINUX-}
 # The unpacked guest kernel package.
-export LAB_KERNEL=$LAB_CACHE/kernel
+export LAB_KERNEL=$LAB_CACHE/kernel${LAB_LINUX:+-$LAB_LINUX}
 # What install-qemu unpacks.
 export LAB_QEMU=$LAB_CACHE/qemu
 # Signs node certificates in the tests. Its CRDs are in the directory `crds` next to the binary.
