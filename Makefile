@@ -75,7 +75,7 @@ bench-handover: packages tools ## Measure the time without new flows (FLOWS=, TU
 bench-transfer: packages tools ## Measure a transfer of 100,000 connections between two agents
 	tests/lab/build-binary
 	source tests/lab/settings.bash && \
-		$(CARGO_BENCHMARK) --test agent -- --ignored --nocapture transfers::
+		$(CARGO_BENCHMARK) --test agent -- --ignored --nocapture --test-threads=1 transfers::
 
 bench-packet-loss: ## Measure packet loss (EVENTS=, STRATEGIES=, IMAGES=, N=3)
 	@benches/packet-loss/run

@@ -1,10 +1,10 @@
 //! Two agents transfer connections. They share the host's table, and have different zones in it.
 
 use std::process::Command;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use test_support::daemon::run;
+use test_support::daemon::{read_cpu_seconds, run};
 use test_support::kube_api::OVN_CHASSIS_NODE;
 use test_support::world::{DEFAULT_TIMEOUT, World};
 use test_support::{poll_steadily_until, poll_until_true};
@@ -218,5 +218,37 @@ fn duration_and_memory() {
         let peaks = agents.map(|agent| agent.memory_kb("VmHWM"));
         println!("{result}: {duration:.2?}, peak of source and destination: {peaks:?} kB");
         assert_eq!(result["transferred"], ENTRIES);
+    }
+}
+
+#[test]
+#[ignore = "a benchmark: make bench-transfer"]
+fn idle_cost() {
+    const PERIOD: Duration = Duration::from_secs(60);
+    let gateways = Gateways::start("agent-transfer-idle", 4);
+    gateways.seed(gateways.zones(0)[0], 10_000);
+    let world = &gateways.world;
+    let patch = json!({"spec": {"transferConnections": false}});
+    world
+        .kube
+        .merge(OVN_CHASSIS_NODE, &world.namespace, NODES[1], patch);
+    poll_until_true("the end of the offer", DEFAULT_TIMEOUT, || {
+        gateways.status(1)["transferEndpoint"].is_null()
+    });
+
+    let sample = |node| {
+        let pid = world.node(node).agent.as_ref().unwrap().pid().unwrap();
+        (read_cpu_seconds(pid), world.chassis_node(node))
+    };
+    let before = NODES.map(sample);
+    std::thread::sleep(PERIOD);
+    for (index, field) in ["on", "off"].into_iter().enumerate() {
+        let (cpu_before, object_before) = &before[index];
+        let (cpu, object) = sample(NODES[index]);
+        println!(
+            "idle for {PERIOD:?} with the field {field}: {:.2} s of CPU, object written: {}",
+            cpu - cpu_before,
+            object != *object_before
+        );
     }
 }

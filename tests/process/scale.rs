@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 
 use ovn_chassis_api::SharedSettings;
 use test_support::central::Topology;
+use test_support::daemon::read_cpu_seconds;
 use test_support::kube_api::{KubeApi, LEASE, NODE, OVN_CHASSIS, OVN_CHASSIS_NODE};
 use test_support::runtime;
 use test_support::world::{
@@ -33,9 +34,6 @@ const MERGE_PATCH: &str = "application/merge-patch+json";
 
 /// Debug logs would distort the CPU figures.
 const CONTROLLER_ENV: [(&str, &str); 1] = [("RUST_LOG", "info")];
-
-/// `USER_HZ`, the unit of the CPU times in proc(5).
-const TICKS_PER_SECOND: f64 = 100.0;
 
 const LEASE_DURATION: Duration = Duration::from_secs(15);
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(900);
@@ -60,17 +58,6 @@ const IDLE_SAMPLE_PERIOD: Duration = Duration::from_secs(10);
 
 fn node_name(index: usize) -> String {
     format!("node-{index:05}")
-}
-
-/// Returns the user and system CPU time of a process.
-fn read_cpu_seconds(pid: u32) -> f64 {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
-    // The command name is in parentheses and may contain spaces.
-    let (_, after_command) = stat.rsplit_once(')').unwrap();
-    let fields: Vec<_> = after_command.split_whitespace().collect();
-    let user_ticks: f64 = fields[11].parse().unwrap();
-    let system_ticks: f64 = fields[12].parse().unwrap();
-    (user_ticks + system_ticks) / TICKS_PER_SECOND
 }
 
 /// Acts as the agent of every node: reports each OVNChassisNode spec as applied. Never returns.

@@ -359,3 +359,17 @@ pub fn run(command: &mut Command, timeout: Duration) -> Result<String, CommandEr
     }
     Ok(stdout.into_owned())
 }
+
+/// Returns the user and system CPU time of a process.
+pub fn read_cpu_seconds(pid: u32) -> f64 {
+    /// `USER_HZ`, the unit of the CPU times in proc(5).
+    const TICKS_PER_SECOND: f64 = 100.0;
+
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
+    // The command name is in parentheses and may contain spaces.
+    let (_, after_command) = stat.rsplit_once(')').unwrap();
+    let fields: Vec<_> = after_command.split_whitespace().collect();
+    let user_ticks: f64 = fields[11].parse().unwrap();
+    let system_ticks: f64 = fields[12].parse().unwrap();
+    (user_ticks + system_ticks) / TICKS_PER_SECOND
+}
