@@ -33,8 +33,9 @@ const PAGES: [&str; 8] = [
 ];
 
 /// Pages whose commands run in the test module of the same name.
-const TESTED_SEPARATELY: [&str; 3] = [
+const TESTED_SEPARATELY: [&str; 4] = [
     "docs/cobaltcore.md",
+    "docs/connections.md",
     "docs/maintenance.md",
     "docs/sidecar.md",
 ];
@@ -75,7 +76,7 @@ const CHART_ARCHIVE: &str = "ovn-chassis-0.1.0.tgz";
 const LOCAL_CHART: &str = "chart --set image.repository=registry.example/ovn-chassis";
 
 /// The only system binaries in `PATH`, so that a command meant for a node cannot run by accident.
-const SYSTEM_BINARIES: [&str; 5] = ["cut", "ln", "mkdir", "ovn-sbctl", "sha256sum"];
+const SYSTEM_BINARIES: [&str; 6] = ["cut", "grep", "ln", "mkdir", "ovn-sbctl", "sha256sum"];
 
 /// Returns the contents of the page's fenced code blocks in `language`.
 pub fn read_code_blocks(page: &str, language: &str) -> Vec<String> {

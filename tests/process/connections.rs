@@ -8,6 +8,7 @@ use test_support::{poll_until, poll_until_true};
 
 use crate::cli::{assert_exit, spawn_in_namespace};
 use crate::cordon::wait_for_phase;
+use crate::docs_examples::{adapt_block, prepare_home, read_code_blocks, run_script};
 use crate::failover::gateways;
 use crate::gateways::{VACATED_SETTLE_PERIOD, patch_spec, wait_for_message};
 use crate::make_before_break::{move_ports, priorities};
@@ -29,6 +30,14 @@ fn wait_for_transfer(world: &World, action: &str) -> [Value; 2] {
             false => Err(destination),
         }
     })
+}
+
+/// Runs the documented commands that show the result of a move.
+fn show_result(world: &World) -> String {
+    prepare_home(world);
+    let block = read_code_blocks("docs/connections.md", "sh").concat();
+    let script = adapt_block(&block, &[("NODE", NODES[0])]);
+    run_script(world, &script.replace("openstack", &world.namespace)).unwrap()
 }
 
 #[test]
@@ -67,6 +76,9 @@ fn move_waits_for_both_passes_and_reports_them() {
     assert_exit(park, 0, &[summary, "node/transfer-a parked"]);
     wait_for_message(&world, NODES[0], &[summary]);
     assert_eq!(world.events("ConnectionsNotTransferred").len(), 1);
+    let output = show_result(&world);
+    assert!(output.contains(summary), "{output}");
+    assert!(output.contains(r#""transferred":9"#), "{output}");
     let metrics = scrape(&world);
     for (series, value) in [
         (r#"moved_connections_total{outcome="Transferred"}"#, 9.0),
