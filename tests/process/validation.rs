@@ -588,16 +588,6 @@ fn immutable_fields_are_enforced() {
     update(&world, name, &moved).expect("addresses are mutable");
 }
 
-/// Asserts that `stored` has all fields of `sent`. It may have further ones, such as defaults.
-fn assert_contains(stored: &Value, sent: &Value, path: &str) {
-    let Some(fields) = sent.as_object() else {
-        return assert_eq!(stored, sent, "{path} was changed or pruned");
-    };
-    for (name, value) in fields {
-        assert_contains(&stored[name], value, &format!("{path}.{name}"));
-    }
-}
-
 #[test]
 fn sample_is_accepted_and_defaulted() {
     let world = World::new("sample", Topology::default().without_northd());
@@ -608,8 +598,16 @@ fn sample_is_accepted_and_defaulted() {
         .kube
         .create(OVN_CHASSIS, &world.namespace, sample.clone());
 
+    // The sample sets one field of `drain`, so the others get their defaults.
+    let drain = &mut sample["spec"]["drain"];
+    drain["lastGateway"] = json!("Proceed");
+    drain["onCordon"] = json!("Ignore");
+    drain["onFailure"] = json!("MoveGateways");
+
     let spec = &created["spec"];
-    assert_contains(spec, &sample["spec"], "spec");
+    for (field, value) in sample["spec"].as_object().unwrap() {
+        assert_eq!(spec[field], *value, "{field} was changed or pruned");
+    }
     // Defaults are stored, so that `kubectl get -o yaml` shows the effective values.
     assert_eq!(spec["encapType"], "geneve");
     assert_eq!(spec["remoteProbeIntervalMs"], 60_000);
