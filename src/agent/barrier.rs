@@ -1,4 +1,4 @@
-//! Tells the controller when `ovn-controller` is idle and the results of the gateway probes are
+//! Tells the controller when the daemons are idle and the results of the gateway probes are
 //! current, so that gateway ports can move. The controller asks by incrementing
 //! `status.lifecycle.barrier`.
 
@@ -13,7 +13,7 @@ use super::gateway_probe::history::{ProbeResult, ProbeResults};
 use crate::host::daemon::Daemon;
 use crate::ovs::rundir::RunDirs;
 
-/// How long `ovn-controller` must keep responding, and how long one response may take.
+/// How long the daemons must keep responding, and how long one response may take.
 const IDLE_PERIOD: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A daemon logs a warning for each request that it answers too late, so this is generous.
@@ -47,9 +47,13 @@ pub async fn pass_barriers(
     }
 }
 
-/// `ovn-controller` serves its control socket only between two iterations of its main loop. One
-/// that is not running or not connected would miss the move, which the last report may not show
-/// yet.
+/// A daemon serves its control socket only between two iterations of its main loop. An
+/// `ovn-controller` that is not running or not connected would miss the move, which the last report
+/// may not show yet.
+///
+/// `ovs-vswitchd` can lag far behind it: it flushes a conntrack zone for each port that has moved,
+/// which walks the whole table. Only the time of its response matters here, because a failure is
+/// reported as `OVSReady`.
 async fn wait_until_idle(dirs: &RunDirs) {
     let mut idle_since = Instant::now();
     loop {
@@ -57,6 +61,8 @@ async fn wait_until_idle(dirs: &RunDirs) {
         let request =
             Daemon::OvnController.call_any_instance(dirs, "connection-status", REQUEST_TIMEOUT);
         let is_connected = request.await.is_ok_and(|status| status == "connected");
+        let request = Daemon::OvsVswitchd.call(dirs, "version", REQUEST_TIMEOUT);
+        let _ = request.await;
 
         if !is_connected || sent_at.elapsed() >= IDLE_PERIOD {
             idle_since = Instant::now();

@@ -1,7 +1,8 @@
-//! The agent passes a barrier only while a real `ovn-controller` responds.
+//! The agent passes a barrier only while both real daemons respond.
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use rstest::rstest;
 use serde_json::json;
 
 use crate::fixture::{Fixture, NODE};
@@ -17,9 +18,11 @@ fn has_passed(fixture: &Fixture, number: i64) -> bool {
     fixture.chassis_node()["status"]["passedBarrier"] == number
 }
 
-#[test]
-fn busy_ovn_controller_holds_the_barrier() {
-    let fixture = Fixture::applied("agent-barrier");
+#[rstest]
+#[case::ovn_controller("ovn-controller", "ControllerReady")]
+#[case::vswitchd("ovs-vswitchd", "OVSReady")]
+fn busy_daemon_holds_the_barrier(#[case] daemon: &str, #[case] condition: &str) {
+    let fixture = Fixture::applied(&format!("barrier-{daemon}"));
     request_barrier(&fixture, 1);
     let _vswitchd = fixture.world.node(NODE).start_vswitchd();
     fixture.wait_condition("OVSReady", "True");
@@ -30,16 +33,16 @@ fn busy_ovn_controller_holds_the_barrier() {
     poll_until_true("the first barrier", DEFAULT_TIMEOUT, || {
         has_passed(&fixture, 1)
     });
-    let pid_file = fixture
-        .world
-        .node(NODE)
-        .ovn_rundir
-        .join("ovn-controller.pid");
-    let pid = std::fs::read_to_string(pid_file).unwrap();
+    let node = fixture.world.node(NODE);
+    let rundir = match daemon {
+        "ovn-controller" => &node.ovn_rundir,
+        _ => &node.ovs_rundir,
+    };
+    let pid = std::fs::read_to_string(rundir.join(format!("{daemon}.pid"))).unwrap();
     let pid = Pid::from_raw(pid.trim().parse().unwrap());
     kill(pid, Signal::SIGSTOP).unwrap();
     request_barrier(&fixture, 2);
-    fixture.wait_condition("ControllerReady", "False/NotResponding");
+    fixture.wait_condition(condition, "False/NotResponding");
     assert!(has_passed(&fixture, 1));
 
     kill(pid, Signal::SIGCONT).unwrap();

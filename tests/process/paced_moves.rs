@@ -101,19 +101,15 @@ fn batch_waits_until_both_gateways_are_idle() {
     }
 
     annotate(&world, "idle-a", PARK_ANNOTATION, Some("true"));
-    wait_for_message(&world, "idle-a", &["idle ovn-controller on: idle-"]);
+    wait_for_message(&world, "idle-a", &["idle daemons on: idle-"]);
     pass_barrier("idle-b", 1);
-    wait_for_message(&world, "idle-a", &["idle ovn-controller on: idle-a;"]);
+    wait_for_message(&world, "idle-a", &["idle daemons on: idle-a;"]);
     assert_eq!(priorities(&world, &a), [9; 4]);
     pass_barrier("idle-a", 1);
     move_ports(&world, &PORTS[..1], &b);
 
     pass_barrier("idle-a", 2);
-    wait_for_message(
-        &world,
-        "idle-a",
-        &["1 of 4", "idle ovn-controller on: idle-b;"],
-    );
+    wait_for_message(&world, "idle-a", &["1 of 4", "idle daemons on: idle-b;"]);
     assert_eq!(priorities(&world, &a), [0, 9, 9, 9]);
     pass_barrier("idle-b", 2);
     wait_preferred(&world, PORTS[1], &b);

@@ -995,8 +995,8 @@ spec:
                 type: integer
               passedBarrier:
                 description: |-
-                  The latest `lifecycle.barrier` after which ovn-controller was idle, and `probes` was
-                  current.
+                  The latest `lifecycle.barrier` after which ovn-controller and ovs-vswitchd were idle, and
+                  `probes` was current.
                 format: int64
                 type: integer
               probes:

@@ -488,8 +488,8 @@ pub struct OVNChassisNodeStatus {
     /// Set if ports of workloads are plugged in, but OVN has bound none of them to the node.
     #[serde(default, skip_serializing_if = "is_false")]
     pub workloads_unbound: bool,
-    /// The latest `lifecycle.barrier` after which ovn-controller was idle, and `probes` was
-    /// current.
+    /// The latest `lifecycle.barrier` after which ovn-controller and ovs-vswitchd were idle, and
+    /// `probes` was current.
     pub passed_barrier: Option<i64>,
     /// Set with `spec.transferConnections`, if the node may host gateway ports.
     pub transfer_endpoint: Option<TransferEndpoint>,

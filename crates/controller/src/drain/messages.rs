@@ -138,7 +138,7 @@ fn format_moved(observed: &ObservedNode, state: &NodeState) -> String {
     let placement = &observed.placement;
     let awaited = match &placement.clearance {
         Clearance::Restarts(nodes) => format_list("waiting for the restart of", nodes),
-        Clearance::Busy(nodes, _) => format_list("waiting for an idle ovn-controller on", nodes),
+        Clearance::Busy(nodes, _) => format_list("waiting for idle daemons on", nodes),
         _ if placement.is_transferring => "transferring connections".to_owned(),
         _ if state.placement.port_move.awaits_northd() => "waiting for ovn-northd".to_owned(),
         _ => String::new(),

@@ -1,11 +1,11 @@
-//! Holds a batch of gateway ports until the ovn-controllers at both ends are idle. Pure.
+//! Holds a batch of gateway ports until the daemons at both ends are idle. Pure.
 //! The caller passes the current time.
 //!
 //! After the release or the claim of a port, an ovn-controller often recomputes all of its flows
 //! (see docs/measurements.md). A batch that arrived meanwhile would be down for that long, and cause
 //! the next one. No database shows that work, so the agents are asked: the controller increments
 //! `status.lifecycle.barrier`, and the agent copies it to `status.passedBarrier` once its
-//! ovn-controller responds promptly.
+//! ovn-controller and ovs-vswitchd respond promptly.
 //!
 //! `NB_Global.nb_cfg` is no alternative, because every chassis in the cloud answers each increment.
 

@@ -84,7 +84,7 @@ pub enum Clearance {
     Restarts(Vec<String>),
     /// The agents of these chassis have to be asked: see [`super::barrier`].
     Ask(Vec<SystemId>),
-    /// It waits at most this long until ovn-controller is idle on these nodes.
+    /// It waits at most this long until the daemons are idle on these nodes.
     Busy(Vec<String>, Duration),
 }
 
