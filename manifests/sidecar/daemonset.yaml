@@ -30,7 +30,7 @@ spec:
         - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
         # NET_ADMIN is only for spec.drain.transferConnections.
         securityContext: {runAsUser: 0, capabilities: {drop: [ALL], add: [DAC_OVERRIDE, NET_ADMIN, NET_RAW]}}
-        resources: {requests: {cpu: 10m, memory: 16Mi}}
+        resources: {requests: {cpu: 100m, memory: 16Mi}}
         volumeMounts:
         - &run-openvswitch {name: run-openvswitch, mountPath: /run/openvswitch}
         - &run-ovn {name: run-ovn, mountPath: /run/ovn}

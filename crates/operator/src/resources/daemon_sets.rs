@@ -393,9 +393,10 @@ impl PodBuilder<'_> {
         let mut agent = self.host_container("agent", &[self.binary(), "agent"], AGENT_CAPABILITIES);
         agent["restartPolicy"] = json!("Always");
         agent["securityContext"]["readOnlyRootFilesystem"] = json!(true);
-        // Unlike the daemons, the agent has a known footprint.
+        // Unlike the daemons, the agent has a known footprint. The CPU request is its share on a
+        // busy node, where it must keep up with them to transfer connections.
         agent["resources"] = json!({
-            "requests": { "cpu": "10m", "memory": "16Mi" },
+            "requests": { "cpu": "100m", "memory": "16Mi" },
             "limits": { "memory": "128Mi" },
         });
         // The path at which client libraries expect in-cluster credentials.
