@@ -188,9 +188,7 @@ impl Transfers {
             return;
         }
         let first = self.first_results.remove(&route).unwrap_or_default();
-        let is_cut_short = result.problem.is_some()
-            && result.missed == 0
-            && result.transferred < first.transferred;
+        let is_cut_short = !has_counted_all(&result) && result.transferred < first.transferred;
         let counted = if is_cut_short { &first } else { &result };
 
         self.summary.take_if(|earlier| earlier.is_complete());
@@ -207,6 +205,15 @@ impl Transfers {
             }
         }
     }
+}
+
+/// Whether each connection of the batch is either `transferred` or `missed`.
+fn has_counted_all(result: &TransferResult) -> bool {
+    use TransferProblem::{Conflict, TableFull, UnsupportedProtocol, ZoneMissing};
+    matches!(
+        result.problem,
+        None | Some(ZoneMissing | TableFull | Conflict | UnsupportedProtocol)
+    )
 }
 
 /// Whether a transfer has taken time for nothing. One that was only too large has not failed: that
