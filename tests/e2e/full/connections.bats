@@ -44,14 +44,16 @@ move() {
   assert_output 'no connection works' "${KINDS[*]/=/=0/}" connections check 20
 }
 
-@test "a firewall between the gateways does not stop a park" {
+@test "a firewall between the gateways does not stop a park, and the return saves the connections" {
   defer guest-exec -n node-a 'nft delete table firewall'
   guest-exec -n node-a \
     'nft "table firewall { chain input { type filter hook input priority 0; tcp dport 9479 drop; }; }"'
+  open_connections download=2 remapped=2
   start_flows 'north-south:vm3>outside'
 
   move park 'transferred 0 connections; Unreachable from node-a to node-b: allow TCP'
   move unpark 'transferred [1-9]'
 
   assert_loss "north-south=$MAX_PLANNED_LOSS"
+  assert_connections_work
 }

@@ -193,6 +193,29 @@ fn connection_may_idle_after_a_burst() {
     wait_until_acknowledged(&new);
 }
 
+/// The old gateway has forwarded data that the client never got, so it is sent again.
+#[test]
+#[ignore = "needs root"]
+fn connection_survives_with_data_in_flight() {
+    let address = "10.2.0.1:8080".parse().unwrap();
+    let [old, new] = Gateway::pair();
+    let network = Network::around([&old, &new]);
+    network.route_through(&old);
+    let [[mut server, mut client], _] = Connections::open(&network, address, address).pairs;
+    deliver(&server, &client, &mut [0; 10]);
+
+    let drop_all = "table loss { chain input { type filter hook input priority 0; drop; }; }";
+    network.client.sh(&format!("nft '{drop_all}'"));
+    server.write_all(&[0; 5000]).unwrap();
+    new.pull_from(&old, Replace);
+    assert!(new.read_timeout() < 3600, "the data is unacknowledged");
+    network.route_through(&new);
+    network.client.sh("nft delete table loss");
+
+    client.read_exact(&mut [0; 5000]).unwrap();
+    wait_until_acknowledged(&new);
+}
+
 fn wait_until_acknowledged(gateway: &Gateway) {
     poll_until_true("a timeout of days", DEFAULT_TIMEOUT, || {
         gateway.read_timeout() > 24 * 3600
