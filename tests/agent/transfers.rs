@@ -110,6 +110,7 @@ impl Gateways {
                 "id": id,
                 "moveOf": "id-a",
                 "action": action,
+                "timeoutSeconds": 12,
                 "address": format!("{}:{}", self.ip(peer), endpoint["port"]),
                 "fingerprint": endpoint["fingerprint"],
                 "routers": ["lr0"],

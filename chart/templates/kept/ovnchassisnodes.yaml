@@ -943,6 +943,10 @@ spec:
                             type: string
                           maxItems: 2000
                           type: array
+                        timeoutSeconds:
+                          description: How long the transfer may take while it makes progress.
+                          format: int32
+                          type: integer
                       required:
                       - action
                       - address
@@ -950,6 +954,7 @@ spec:
                       - id
                       - moveOf
                       - routers
+                      - timeoutSeconds
                       type: object
                     maxItems: 64
                     type: array

@@ -56,7 +56,7 @@ pub async fn pull(
         let stream = connect(host, transfer).await;
         receiver.run(stream.map_err(PullError::Unreachable)?).await
     };
-    let result = timeout(host.limits.timeout, work).await;
+    let result = timeout(transfer.timeout, work).await;
     result.unwrap_or(Err(PullError::TimedOut))
 }
 
@@ -121,7 +121,8 @@ impl<'a> Receiver<'a> {
     /// Reads the messages that follow [`Message::Accepted`].
     pub async fn run(&mut self, mut stream: impl AsyncBufRead + Unpin) -> Result<(), PullError> {
         loop {
-            let message = wire::read(&mut stream).await;
+            let message = timeout(self.host.limits.idle_timeout, wire::read(&mut stream)).await;
+            let message = message.map_err(|_| PullError::TimedOut)?;
             match message.map_err(PullError::Interrupted)? {
                 Message::Entry { zone, entry }
                     if self.transfer.zones.contains(&zone) && entry.has_one_family() =>

@@ -118,7 +118,7 @@ impl Server {
         let id = transfer.id.clone();
         let host = host.clone();
         let sender = self.senders.spawn(async move {
-            let result = timeout(host.limits.timeout, send(&host, &transfer, &mut stream)).await;
+            let result = timeout(transfer.timeout, send(&host, &transfer, &mut stream)).await;
             if let Err(error) = result.map_err(io::Error::from).flatten() {
                 let peer = transfer.address.ip();
                 tracing::warn!("cannot transfer connections to {peer}: {error}");

@@ -25,8 +25,8 @@ pub struct Host {
 pub struct Limits {
     /// The time until the source has accepted the transfer, which it may learn of last.
     pub connect_timeout: Duration,
-    /// The time for the whole transfer.
-    pub timeout: Duration,
+    /// How long the source may send nothing after that.
+    pub idle_timeout: Duration,
     /// Nothing is inserted while this fraction of `nf_conntrack_max` is in use. A full table would
     /// drop new connections in all zones, including those of the host itself.
     pub max_table_usage: f64,
@@ -36,7 +36,7 @@ impl Default for Limits {
     fn default() -> Self {
         Self {
             connect_timeout: Duration::from_secs(6),
-            timeout: Duration::from_secs(12),
+            idle_timeout: Duration::from_secs(12),
             max_table_usage: 0.8,
         }
     }
@@ -53,6 +53,8 @@ pub struct Transfer {
     pub fingerprint: String,
     /// The names of the zones.
     pub zones: BTreeSet<String>,
+    /// The time for the whole transfer.
+    pub timeout: Duration,
 }
 
 /// What to do if the destination has an entry with the same addresses and ports.

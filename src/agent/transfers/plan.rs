@@ -1,5 +1,7 @@
 //! Translates between OVN's routers and the zones of a transfer. Pure.
 
+use std::time::Duration;
+
 use ovn_chassis_api::{ConnectionTransfer, TransferProblem, TransferResult};
 use ovn_chassis_conntrack::{Counts, PullError, Transfer, Zones};
 use ovn_chassis_ovsdb::Replica;
@@ -31,6 +33,7 @@ pub fn parse_transfer(assigned: &ConnectionTransfer) -> Option<Transfer> {
         address: assigned.address.parse().ok()?,
         fingerprint: assigned.fingerprint.clone(),
         zones: zones.collect(),
+        timeout: Duration::from_secs(assigned.timeout_seconds.try_into().ok()?),
     })
 }
 

@@ -45,6 +45,8 @@ pub struct ConnectionTransfer {
     /// Names of the logical routers.
     #[schemars(length(max = MAX_TRANSFER_ROUTERS))]
     pub routers: Vec<String>,
+    /// How long the transfer may take while it makes progress.
+    pub timeout_seconds: i32,
 }
 
 /// What one end does with the connections.

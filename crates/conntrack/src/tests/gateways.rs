@@ -15,6 +15,8 @@ pub const ZONE: &str = "router";
 pub const OTHER_ZONE: &str = "other";
 /// For a test that waits for a timeout.
 pub const SHORT_TIMEOUT: Duration = Duration::from_millis(500);
+/// Beyond the patience of any test, so that none passes because of a timeout.
+const LONG_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub struct Gateway {
     pub namespace: Namespace,
@@ -49,10 +51,9 @@ impl Gateway {
             identity: Identity::generate().unwrap(),
             address: SocketAddr::from(([192, 0, 2, zone as u8], 9479)),
             zones: zones.subscribe(),
-            // Beyond the patience of any test, so that none passes because of a timeout.
             limits: Limits {
-                connect_timeout: Duration::from_secs(120),
-                timeout: Duration::from_secs(120),
+                connect_timeout: LONG_TIMEOUT,
+                idle_timeout: LONG_TIMEOUT,
                 ..Limits::default()
             },
         };
@@ -79,6 +80,7 @@ impl Gateway {
             address: self.host.address,
             fingerprint: self.host.identity.fingerprint().to_owned(),
             zones: [ZONE.to_owned()].into(),
+            timeout: LONG_TIMEOUT,
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::io::{ErrorKind, Read};
 use std::net::TcpStream;
+use std::time::Duration;
 
 use rstest::rstest;
 use test_support::fuzz::fuzz;
@@ -13,7 +14,7 @@ use tokio::net::TcpListener;
 use super::gateways::{Gateway, OTHER_ZONE, SHORT_TIMEOUT, ZONE};
 use crate::OnConflict::{Keep, Replace};
 use crate::destination::Receiver;
-use crate::{Counts, Identity, PullError, Transfer, Zones};
+use crate::{Counts, Identity, PullError, Transfer, Zones, pull};
 
 const ENTRY: &str = concat!(
     r#"{"Entry":{"zone":"router","entry":{"protocol":{"Tcp":["Established",[7,7]]},"#,
@@ -128,12 +129,19 @@ fn invalid_entry_ends_the_transfer(#[case] text: String) {
     assert_eq!(new.namespace.sh("conntrack -C").trim(), "0");
 }
 
-#[test]
+#[rstest]
+#[case::idle(SHORT_TIMEOUT, Duration::MAX)]
+#[case::total(Duration::MAX, SHORT_TIMEOUT)]
 #[ignore = "needs root"]
-fn silent_source_times_out() {
+fn silent_source_times_out(#[case] idle_timeout: Duration, #[case] timeout: Duration) {
     let [old, mut new] = Gateway::pair();
-    new.host.limits.timeout = SHORT_TIMEOUT;
-    let result = new.try_pull(&impersonate(&old, &new, String::new()), Replace);
+    let mut transfer = impersonate(&old, &new, String::new());
+    transfer.timeout = timeout;
+    new.host.limits.idle_timeout = idle_timeout;
+
+    let mut counts = Counts::default();
+    let work = pull(&new.host, &transfer, Replace, &mut counts);
+    let result = new.block_on(async { tokio::time::timeout(DEFAULT_TIMEOUT, work).await.unwrap() });
     assert!(matches!(result, Err(PullError::TimedOut)), "{result:?}");
 }
 

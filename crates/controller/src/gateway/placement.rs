@@ -386,7 +386,7 @@ impl<C: Cloud> Mover<'_, C> {
             id: self.id,
             is_enabled: self.node.chassis.transfers_connections(),
             is_cleared: placement.clearance == Clearance::Granted,
-            is_overdue: placement.is_overdue,
+            time_left: self.budget.time_left,
             now,
         };
         match transfers.update(self.cloud, input, &mut placement.progress) {

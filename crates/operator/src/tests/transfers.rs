@@ -8,7 +8,7 @@ use super::leader::BUDGET_SECONDS;
 use super::world::{Fault, Request};
 use super::{Event, Simulation, invariants};
 
-/// The longest wait for one transfer.
+/// The longest wait for one transfer, if its batch has only a small share of the budget.
 const LIMIT_SECONDS: i64 = 15;
 /// Until the next barrier has been passed, and the agents have seen the next transfer.
 const BARRIER_SECONDS: i64 = 3;
@@ -145,6 +145,40 @@ fn slow_transfers_fit_into_the_budget() {
 
     let duration = simulation.park();
     assert!(duration <= BUDGET_SECONDS + 2 * LIMIT_SECONDS, "{duration}");
+    assert_eq!(simulation.oldest_missing(), None);
+}
+
+#[rstest]
+#[case::one_router(1, 70)]
+#[case::few_routers(3, 30)]
+fn large_tables_may_use_the_budget(#[case] routers: usize, #[case] seconds: i64) {
+    let mut simulation = Simulation::with_ports(&[&[0, 1][..]].repeat(routers)).with_transfers();
+    simulation.connections.duration = seconds;
+
+    assert!(simulation.park() <= BUDGET_SECONDS);
+    assert_eq!(simulation.problems(0), []);
+    assert_eq!(simulation.oldest_missing(), None);
+}
+
+#[rstest]
+fn endless_transfers_end_with_the_budget(#[values(1, 2, 9)] routers: usize) {
+    let mut simulation = Simulation::with_ports(&[&[0, 1][..]].repeat(routers)).with_transfers();
+    simulation.connections.duration = 3600;
+
+    assert!(simulation.park() <= BUDGET_SECONDS);
+    assert_eq!(simulation.problems(0), [TransferProblem::TimedOut]);
+}
+
+#[test]
+fn silent_successor_is_replaced_before_its_transfer_times_out() {
+    let mut simulation = Simulation::with_ports(&[&[0, 1, 2]]).with_transfers();
+    simulation.connections.duration = 5;
+    simulation.apply(&Event::Ask(0, Request::Park));
+    simulation.wait(4);
+    simulation.apply(&Event::Fail(1, Fault::Silent, 3600));
+
+    simulation.wait(BUDGET_SECONDS / 4);
+    assert_eq!(simulation.count_ports(2), 1);
     assert_eq!(simulation.oldest_missing(), None);
 }
 

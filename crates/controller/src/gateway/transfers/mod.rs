@@ -44,8 +44,8 @@ pub struct Move<'a> {
     pub is_enabled: bool,
     /// The batch that is due, if any, has passed the gate.
     pub is_cleared: bool,
-    /// The budget has run out.
-    pub is_overdue: bool,
+    /// What is left of the budget.
+    pub time_left: Duration,
     pub now: Now,
 }
 
@@ -76,6 +76,8 @@ pub struct Transfers {
     pass: Option<Pass>,
     /// The ports of the current batch, and where they were.
     hosts: Hosts,
+    /// Their fraction of the ports that had yet to move.
+    share: f64,
     first_results: BTreeMap<Route, TransferResult>,
     failed_passes: BTreeMap<Route, u32>,
     /// The desired `status.lifecycle.lastTransfer`.
@@ -137,13 +139,15 @@ impl Transfers {
                 let batch = batch.filter(|_| input.is_enabled && input.is_cleared)?;
                 self.first_results.clear();
                 self.hosts = routes::read_hosts(cloud, batch);
+                let remaining = progress.remaining.len().max(self.hosts.len()).max(1);
+                self.share = self.hosts.len() as f64 / remaining as f64;
                 let routers = routes::predict(cloud, &self.hosts, batch);
                 self.start_pass(cloud, input, TransferAction::Replace, routers);
                 Some(Stage::Before)
             }
             Stage::Before => {
                 // A batch that is held up gets a new copy later, if there is time for one.
-                let is_due = input.is_cleared || input.is_overdue;
+                let is_due = input.is_cleared || input.time_left.is_zero();
                 let is_copied = |port: &String| self.hosts.contains_key(port);
                 let Some(batch) = batch.filter(|b| is_due && b.ports().any(is_copied)) else {
                     return Some(Stage::InTransit);
@@ -168,7 +172,9 @@ impl Transfers {
         action: TransferAction,
         routers: Routers,
     ) {
-        let mut pass = Pass::new(input.now);
+        // The two passes of a batch must leave the later batches their time.
+        let budget = input.time_left.mul_f64(self.share) / 2;
+        let mut pass = Pass::new(input.now, budget);
         for (route, names) in routers {
             let failed = self.failed_passes.get(&route).copied().unwrap_or(0);
             if failed < MAX_FAILED_PASSES {

@@ -16,8 +16,10 @@ use super::routes::Route;
 use crate::gateway::cloud::{Cloud, Now};
 use crate::gateway::pace::time_until;
 
-/// An agent gives up sooner, so this only ends the wait for one that does not report.
-const TIMEOUT: Duration = Duration::from_secs(15);
+/// The time that a transfer gets even if the budget has none left for it.
+const MIN_TIMEOUT: Duration = Duration::from_secs(12);
+/// The time for an assignment to reach the agent, and for its result to come back.
+const REPORT_DELAY: Duration = Duration::from_secs(3);
 
 /// A new value for `status.lifecycle.transfers`, and the version of the object that it is for.
 pub type Assignment = (Arc<OVNChassisNode>, Vec<ConnectionTransfer>);
@@ -25,6 +27,7 @@ pub type Assignment = (Arc<OVNChassisNode>, Vec<ConnectionTransfer>);
 #[derive(Clone, Debug)]
 pub struct Pass {
     start: Now,
+    timeout: Duration,
     /// What the agent of each chassis has to do.
     transfers: BTreeMap<SystemId, Vec<ConnectionTransfer>>,
     routers: usize,
@@ -36,9 +39,11 @@ pub struct Pass {
 }
 
 impl Pass {
-    pub fn new(start: Now) -> Self {
+    /// `budget` is the part of the move's budget that the pass may use.
+    pub fn new(start: Now, budget: Duration) -> Self {
         Self {
             start,
+            timeout: budget.max(MIN_TIMEOUT),
             transfers: BTreeMap::new(),
             routers: 0,
             pending: BTreeMap::new(),
@@ -80,6 +85,7 @@ impl Pass {
                 address: address.to_string(),
                 fingerprint,
                 routers: routers.clone(),
+                timeout_seconds: self.timeout.as_secs().try_into().unwrap_or(i32::MAX),
             });
         }
         self.pending.insert(route, id);
@@ -101,11 +107,11 @@ impl Pass {
 
     /// Collects the agents' results. Returns how long to wait for the others, if at all.
     pub fn poll(&mut self, cloud: &impl Cloud, now: Instant) -> Option<Duration> {
-        let time_left = time_until(self.start.monotonic + TIMEOUT, now);
+        let time_left = time_until(self.start.monotonic + self.timeout + REPORT_DELAY, now);
         for (route, id) in std::mem::take(&mut self.pending) {
             if let Some(result) = read_result(cloud, &route.destination, &id) {
                 self.results.insert(route, result);
-            } else if time_left.is_some() {
+            } else if time_left.is_some() && read_endpoint(cloud, &route.destination).is_some() {
                 self.pending.insert(route, id);
             } else {
                 self.fail(route, TransferProblem::TimedOut);
