@@ -1,6 +1,6 @@
 //! Fixed histories with `spec.drain.transferConnections`.
 
-use ovn_chassis_api::{NodePhase, TransferProblem, TransferSummary};
+use ovn_chassis_api::{NodePhase, TransferAction, TransferProblem, TransferSummary};
 use rstest::rstest;
 
 use super::connections::{CONNECT_SECONDS, enable};
@@ -180,6 +180,27 @@ fn silent_successor_is_replaced_before_its_transfer_times_out() {
     simulation.wait(BUDGET_SECONDS / 4);
     assert_eq!(simulation.count_ports(2), 1);
     assert_eq!(simulation.oldest_missing(), None);
+}
+
+/// After a failover, it would replace entries that are in use.
+#[rstest]
+#[case::unpark(Event::Ask(0, Request::Release))]
+#[case::failover(Event::Fail(0, Fault::Uplink, 3600))]
+fn first_pass_ends_with_its_batch(#[case] event: Event) {
+    let is_replacing = |simulation: &Simulation| {
+        let node = &simulation.world.machines[1].chassis_node;
+        let mut transfers = node.lifecycle().transfers.iter();
+        transfers.any(|transfer| transfer.action == TransferAction::Replace)
+    };
+    let mut simulation = Simulation::with_ports(&[&[0, 1]]).with_transfers();
+    simulation.connections.duration = 3600;
+    simulation.apply(&Event::Ask(0, Request::Park));
+    simulation.wait(4);
+    assert!(is_replacing(&simulation));
+
+    simulation.apply(&event);
+    simulation.wait(4);
+    assert!(!is_replacing(&simulation));
 }
 
 #[test]

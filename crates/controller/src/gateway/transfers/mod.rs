@@ -16,7 +16,7 @@ mod routes;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use ovn_chassis_api::ids::SystemId;
@@ -76,8 +76,8 @@ pub struct Transfers {
     pass: Option<Pass>,
     /// The ports of the current batch, and where they were.
     hosts: Hosts,
-    /// Their fraction of the ports that had yet to move.
-    share: f64,
+    /// The end of their share of the budget. The later batches need the rest.
+    deadline: Option<Instant>,
     first_results: BTreeMap<Route, TransferResult>,
     failed_passes: BTreeMap<Route, u32>,
     /// The desired `status.lifecycle.lastTransfer`.
@@ -93,6 +93,11 @@ impl Transfers {
         input: Move<'_>,
         progress: &mut Progress,
     ) -> Option<Wait> {
+        // After a failover, the first pass would replace entries that are in use.
+        if self.stage == Stage::Before && !self.is_batch_pending(progress) {
+            self.pass = None;
+        }
+
         loop {
             if let Some(mut pass) = self.pass.take() {
                 if let Some(time_left) = pass.poll(cloud, input.now.monotonic) {
@@ -125,6 +130,13 @@ impl Transfers {
         }
     }
 
+    /// Whether the next batch still has a port of the first pass.
+    fn is_batch_pending(&self, progress: &Progress) -> bool {
+        let batch = progress.transaction.iter().filter(|t| t.is_batch());
+        let mut ports = batch.flat_map(|batch| batch.ports());
+        ports.any(|port| self.hosts.contains_key(port))
+    }
+
     /// Returns `None` to stay in the current stage. No pass is running.
     fn next_stage(
         &mut self,
@@ -133,6 +145,7 @@ impl Transfers {
         progress: &mut Progress,
     ) -> Option<Stage> {
         let is_settled = progress.is_settled();
+        let is_pending = self.is_batch_pending(progress);
         let batch = progress.transaction.as_mut().filter(|t| t.is_batch());
         match self.stage {
             Stage::Idle => {
@@ -140,7 +153,8 @@ impl Transfers {
                 self.first_results.clear();
                 self.hosts = routes::read_hosts(cloud, batch);
                 let remaining = progress.remaining.len().max(self.hosts.len()).max(1);
-                self.share = self.hosts.len() as f64 / remaining as f64;
+                let share = self.hosts.len() as f64 / remaining as f64;
+                self.deadline = Some(input.now.monotonic + input.time_left.mul_f64(share));
                 let routers = routes::predict(cloud, &self.hosts, batch);
                 self.start_pass(cloud, input, TransferAction::Replace, routers);
                 Some(Stage::Before)
@@ -149,7 +163,7 @@ impl Transfers {
                 // A batch that is held up gets a new copy later, if there is time for one.
                 let is_due = input.is_cleared || input.time_left.is_zero();
                 let is_copied = |port: &String| self.hosts.contains_key(port);
-                let Some(batch) = batch.filter(|b| is_due && b.ports().any(is_copied)) else {
+                let Some(batch) = batch.filter(|_| is_due && is_pending) else {
                     return Some(Stage::InTransit);
                 };
                 batch.steps.retain(|step| step.ports.iter().any(is_copied));
@@ -172,8 +186,13 @@ impl Transfers {
         action: TransferAction,
         routers: Routers,
     ) {
-        // The two passes of a batch must leave the later batches their time.
-        let budget = input.time_left.mul_f64(self.share) / 2;
+        let now = input.now.monotonic;
+        let time_left = self.deadline.unwrap_or(now).saturating_duration_since(now);
+        let budget = match action {
+            TransferAction::Replace => time_left / 2,
+            _ => time_left,
+        };
+
         let mut pass = Pass::new(input.now, budget);
         for (route, names) in routers {
             let failed = self.failed_passes.get(&route).copied().unwrap_or(0);
