@@ -4,8 +4,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use test_support::network::Namespace;
+use test_support::world::DEFAULT_TIMEOUT;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::watch;
+use tokio::time::timeout;
 
 use crate::{Counts, Host, Identity, Limits, OnConflict, PullError, Transfer, Zones, pull, serve};
 
@@ -102,7 +104,9 @@ impl Gateway {
         on_conflict: OnConflict,
     ) -> Result<Counts, PullError> {
         let mut counts = Counts::default();
-        self.block_on(pull(&self.host, transfer, on_conflict, &mut counts))?;
+        let work = pull(&self.host, transfer, on_conflict, &mut counts);
+        let result = self.block_on(async { timeout(DEFAULT_TIMEOUT, work).await });
+        result.expect("the transfer does not end")?;
         Ok(counts)
     }
 

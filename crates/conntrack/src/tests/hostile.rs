@@ -14,7 +14,7 @@ use tokio::net::TcpListener;
 use super::gateways::{Gateway, OTHER_ZONE, SHORT_TIMEOUT, ZONE};
 use crate::OnConflict::{Keep, Replace};
 use crate::destination::Receiver;
-use crate::{Counts, Identity, PullError, Transfer, Zones, pull};
+use crate::{Counts, Identity, PullError, Transfer, Zones};
 
 const ENTRY: &str = concat!(
     r#"{"Entry":{"zone":"router","entry":{"protocol":{"Tcp":["Established",[7,7]]},"#,
@@ -139,9 +139,7 @@ fn silent_source_times_out(#[case] idle_timeout: Duration, #[case] timeout: Dura
     transfer.timeout = timeout;
     new.host.limits.idle_timeout = idle_timeout;
 
-    let mut counts = Counts::default();
-    let work = pull(&new.host, &transfer, Replace, &mut counts);
-    let result = new.block_on(async { tokio::time::timeout(DEFAULT_TIMEOUT, work).await.unwrap() });
+    let result = new.try_pull(&transfer, Replace);
     assert!(matches!(result, Err(PullError::TimedOut)), "{result:?}");
 }
 

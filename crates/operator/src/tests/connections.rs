@@ -104,8 +104,13 @@ impl Connections {
             result.problem = Some(TransferProblem::Unreachable);
             return (age >= CONNECT_SECONDS).then_some(result);
         };
-        if age < self.duration {
+        let timeout = i64::from(transfer.timeout_seconds);
+        if age < self.duration.min(timeout) {
             return None;
+        }
+        if self.duration > timeout {
+            result.problem = Some(TransferProblem::TimedOut);
+            return Some(result);
         }
 
         for port in offer.routers.iter().map(|name| name.parse().unwrap()) {

@@ -112,6 +112,11 @@ impl Databases {
     }
 
     pub fn bind(&mut self, number: usize, host: Option<usize>) {
+        self.set_binding(number, host, true);
+    }
+
+    /// A port is up once its host has installed the flows.
+    pub fn set_binding(&mut self, number: usize, host: Option<usize>, is_up: bool) {
         let port = &mut self.ports[number];
         port.host = host;
         let chassis = host.map(|host| Uuid::from_u128(host as u128));
@@ -119,7 +124,7 @@ impl Databases {
             .with("logical_port", format!("cr-{}", port.name).as_str())
             .with("chassis", Datum::set(chassis))
             .with("datapath", Uuid::from_u128(datapath_number(number)))
-            .with("up", true);
+            .with("up", is_up);
         let number = 100 + number as u128;
         self.southbound.put("Port_Binding", number, Some(row));
     }

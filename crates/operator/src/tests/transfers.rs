@@ -149,7 +149,7 @@ fn slow_transfers_fit_into_the_budget() {
 }
 
 #[rstest]
-#[case::one_router(1, 70)]
+#[case::one_router(1, 80)]
 #[case::few_routers(3, 30)]
 fn large_tables_may_use_the_budget(#[case] routers: usize, #[case] seconds: i64) {
     let mut simulation = Simulation::with_ports(&[&[0, 1][..]].repeat(routers)).with_transfers();
@@ -166,6 +166,26 @@ fn endless_transfers_end_with_the_budget(#[values(1, 2, 9)] routers: usize) {
     simulation.connections.duration = 3600;
 
     assert!(simulation.park() <= BUDGET_SECONDS);
+    assert_eq!(simulation.problems(0), [TransferProblem::TimedOut]);
+}
+
+/// The stored budget ends when the last port is claimed. The second pass starts once that is up.
+#[test]
+fn last_pass_gets_no_new_budget() {
+    let mut simulation = Simulation::with_ports(&[&[0, 1]]).with_transfers();
+    let start = simulation.world.second;
+    simulation.connections.duration = BUDGET_SECONDS / 3;
+    simulation.park_until_first_batch();
+    simulation.connections.duration = 3600;
+    for is_up in [false, true] {
+        simulation.world.databases.set_binding(0, Some(1), is_up);
+        simulation.world.has_changed = true;
+        simulation.wait(2);
+    }
+
+    simulation.park();
+    let duration = simulation.world.second - start;
+    assert!(duration <= BUDGET_SECONDS + LIMIT_SECONDS, "{duration}");
     assert_eq!(simulation.problems(0), [TransferProblem::TimedOut]);
 }
 
