@@ -13,10 +13,12 @@ A round trip starts at the end whose packet cannot recreate the right entry on a
 
 import collections
 import ctypes
+import fcntl
 import itertools
 import select
 import socket
 import sys
+import termios
 import time
 
 PORT = 7072
@@ -27,6 +29,7 @@ VIP = ("172.31.70.60", 80)
 BACKENDS = ("vm2", "vm3")
 OPEN_TIMEOUT_S = 60
 UDP_RETRY_INTERVAL_S = 1
+ACK_POLL_INTERVAL_S = 0.05
 
 LIBC = ctypes.CDLL(None, use_errno=True)
 listeners = {}
@@ -127,6 +130,16 @@ def check(connections, token, seconds):
     return list(working.values())
 
 
+def wait_until_idle(connections):
+    """A retransmission after a move could recreate the entry that the transfer has to bring."""
+    deadline = time.monotonic() + OPEN_TIMEOUT_S
+    for end in (end for _, *both in connections for end in both):
+        # This is SIOCOUTQ of tcp(7), which includes the bytes that are sent but unacknowledged.
+        while any(fcntl.ioctl(end, termios.TIOCOUTQ, bytes(4))):
+            assert time.monotonic() < deadline, "data is still unacknowledged"
+            time.sleep(ACK_POLL_INTERVAL_S)
+
+
 def main(requests, responses):
     for host in ("outside", *BACKENDS):
         enter(host)
@@ -147,6 +160,7 @@ def main(requests, responses):
             assert len(used_backends) != 1, "the load balancer has used only one backend"
 
             connections = check(connections, bytes([number]), seconds)
+            wait_until_idle(connections)
             working = collections.Counter(kind for kind, _, _ in connections)
             print(*(f"{kind}={working[kind]}/{opened[kind]}" for kind in opened), file=fifo)
 

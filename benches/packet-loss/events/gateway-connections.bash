@@ -13,4 +13,5 @@ park_with_connections() {
   stop_connections
 }
 
+flush_standby
 measure park_with_connections

@@ -33,6 +33,10 @@ stop_connections() {
   guest-exec 'kill -9 $(cat /tmp/connections/pid 2>/dev/null) 2>/dev/null; rm -rf /tmp/connections'
 }
 
+# A connection that reuses the ports of an earlier one survives a move without a transfer, if the
+# standby still has that one's entry.
+flush_standby() { guest-exec -n node-b 'conntrack -F'; }
+
 # connections open KIND=COUNT... | check SECONDS: see connections.py.
 connections() {
   guest-exec "

@@ -36,6 +36,7 @@ move() {
 @test "without the field, a park ends every connection" {
   defer set_transfer true
   set_transfer false
+  flush_standby
   open_connections "${KINDS[@]}"
 
   defer ovn-chassis unpark node-a
