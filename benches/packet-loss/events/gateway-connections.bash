@@ -13,5 +13,9 @@ park_with_connections() {
   stop_connections
 }
 
-flush_standby
+# Entries from an earlier run must not save a connection of the baseline. A transfer has to cope with
+# them, as it does in production.
+if [ "$STRATEGY" = no-transfer ]; then
+  flush_standby
+fi
 measure park_with_connections
