@@ -24,6 +24,8 @@ pub struct Connections {
     pub duration: i64,
     /// A firewall drops all transfers.
     pub is_blocked: bool,
+    /// The agents send heartbeats, but no results.
+    pub is_stuck: bool,
     /// What the agents report of a transfer that got through.
     pub problem: Option<TransferProblem>,
 }
@@ -42,7 +44,7 @@ impl Connections {
             }
         }
         for gateway in 0..GATEWAYS {
-            if world.machines[gateway].can_report() {
+            if world.machines[gateway].can_report() && !self.is_stuck {
                 self.run_agent(world, gateway);
             }
         }

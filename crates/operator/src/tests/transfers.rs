@@ -123,6 +123,11 @@ fn connections_follow_an_unclaimed_port() {
     TransferProblem::TimedOut,
     2 * (LIMIT_SECONDS + BARRIER_SECONDS)
 )]
+#[case::stuck(
+    |s: &mut Simulation| s.connections.is_stuck = true,
+    TransferProblem::TimedOut,
+    2 * (LIMIT_SECONDS + BARRIER_SECONDS)
+)]
 fn failing_peer_delays_a_move_at_most_twice(
     #[case] fail: fn(&mut Simulation),
     #[case] problem: TransferProblem,
