@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
 ARGS ?= get nodes
-FILES ?= tests/e2e/smoke.bats tests/e2e/full/*.bats
+FILES ?= tests/e2e/smoke*.bats tests/e2e/full/*.bats
 
 TOOLS := $(shell source tests/lab/settings.bash && echo "$$LAB_BIN")
 # Every target enables the same features, so that each crate is compiled only once.
@@ -28,7 +28,7 @@ demo: ## Drain a gateway under traffic on a three-node cluster (KEEP=1 leaves it
 test: ## Run the unit and integration tests
 	@tests/run unit $(INTEGRATION)
 
-test-smoke: ## Run the short test on real nodes
+test-smoke: ## Run the short tests on real nodes, in both modes
 	@tests/run smoke
 
 test-full: ## Run these, the other tests on real nodes, other versions, Neutron and a release

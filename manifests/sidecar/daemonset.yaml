@@ -1,5 +1,5 @@
-# A chassis DaemonSet of your own, with the two things that ovn-chassis adds: the agent as a sidecar,
-# and the preStop hooks. docs/sidecar.md explains them.
+# A chassis DaemonSet of your own, with what ovn-chassis adds: the agent as a sidecar, the preStop
+# hooks, and `hook start` in front of two commands. docs/sidecar.md explains them.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -8,6 +8,8 @@ metadata:
 spec:
   selector:
     matchLabels: {app: chassis}
+  # Lets a gateway get its ports back before the next pod stops.
+  minReadySeconds: 30
   template:
     metadata:
       labels: {app: chassis, ovn.openstack.c5c3.io/agent: external}
@@ -18,7 +20,8 @@ spec:
       hostNetwork: true
       priorityClassName: system-node-critical
       tolerations: [{operator: Exists}]
-      terminationGracePeriodSeconds: 60
+      # The hooks wait up to 300 s for the gateway ports to leave.
+      terminationGracePeriodSeconds: 360
       initContainers:
       - name: agent
         image: &ovn-chassis registry.example/ovn-chassis:0.1.0
@@ -28,13 +31,15 @@ spec:
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
         - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
         - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
+        # Stops a rollout at the first node that does not work.
+        readinessProbe: {httpGet: {path: /readyz, port: 9478}, periodSeconds: 5, failureThreshold: 60}
         # NET_ADMIN is only for spec.drain.transferConnections.
         securityContext: {runAsUser: 0, capabilities: {drop: [ALL], add: [DAC_OVERRIDE, NET_ADMIN, NET_RAW]}}
         resources: {requests: {cpu: 100m, memory: 16Mi}}
         volumeMounts:
         - &run-openvswitch {name: run-openvswitch, mountPath: /run/openvswitch}
         - &run-ovn {name: run-ovn, mountPath: /run/ovn}
-        - {name: run-agent, mountPath: /run/ovn-chassis}
+        - &run-agent {name: run-agent, mountPath: /run/ovn-chassis}
       - name: hooks
         image: *ovn-chassis
         args: [install, /opt/ovn-chassis]
@@ -50,17 +55,19 @@ spec:
           [ -e /database/conf.db ] || ovsdb-tool create /database/conf.db
           exec ovsdb-server /database/conf.db --remote=punix:/run/openvswitch/db.sock --pidfile
         lifecycle: {preStop: {exec: {command: [/opt/ovn-chassis/hooks/pre-stop, --external, ovsdb-server]}}}
-        volumeMounts: [*hooks, *run-openvswitch, {name: database, mountPath: /database}]
+        volumeMounts: [*hooks, *run-agent, *run-openvswitch, {name: database, mountPath: /database}]
       - name: ovs-vswitchd
         image: *image
-        command: [ovs-vswitchd, --pidfile]
+        command: [/opt/ovn-chassis/ovn-chassis, hook, start, --external, ovs-vswitchd, --]
+        args: [ovs-vswitchd, --pidfile]
         lifecycle: {preStop: {exec: {command: [/opt/ovn-chassis/hooks/pre-stop, --external, ovs-vswitchd]}}}
         securityContext: {capabilities: {add: [NET_ADMIN, NET_BROADCAST, SYS_NICE]}}
         resources: {requests: {cpu: 100m}}
-        volumeMounts: [*hooks, *run-openvswitch]
+        volumeMounts: [*hooks, *run-agent, *run-openvswitch]
       - name: ovn-controller
         image: *image
-        command:
+        command: [/opt/ovn-chassis/ovn-chassis, hook, start, --external, ovn-controller, --]
+        args:
         - sh
         - -ec
         - |
@@ -76,7 +83,7 @@ spec:
         - {name: HOST_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
         securityContext: {capabilities: {add: [NET_ADMIN]}}
         resources: {requests: {cpu: 100m}}
-        volumeMounts: [*hooks, *run-openvswitch, *run-ovn, {name: tls, mountPath: /tls}]
+        volumeMounts: [*hooks, *run-agent, *run-openvswitch, *run-ovn, {name: tls, mountPath: /tls}]
       volumes:
       - {name: run-openvswitch, hostPath: {path: /run/openvswitch}}
       - {name: run-ovn, hostPath: {path: /run/ovn}}

@@ -21,10 +21,12 @@ mod health;
 pub mod metrics;
 mod mode;
 mod observe;
+mod readiness;
 mod reconcile;
 mod report;
 mod restart;
 mod state_file;
+mod stop_requests;
 mod transfers;
 mod uplinks;
 mod verdict;
@@ -73,7 +75,7 @@ async fn run_forever(args: &AgentArgs) -> anyhow::Result<Infallible> {
         .mode()
         .claim(node.state_dir.clone(), args.pod_uid.clone());
     let changes = Changes::watch(&node.state_dir);
-    let health = Health::default();
+    let health = readiness::read_initial(&node, &args.pod_uid);
     let metrics = Metrics::default();
     let agent_metrics = AgentMetrics::register(&metrics);
     agent_metrics.collect_on_scrape(&metrics, &node.dirs);

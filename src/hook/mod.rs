@@ -1,6 +1,10 @@
 //! The entrypoint, the preStop hook and the readiness probe of each daemon's container.
 //!
-//! None of them needs the API server or the agent. During a handover, the old and the new pod of a
+//! None of them talks to the API server. `external` has the hooks for the user's own pods, and
+//! `gateway` the wait for gateway ports, which both kinds of pods share.
+//!
+//! The rest of this comment is about the operator's pods.
+//! During a handover, the old and the new pod of a
 //! node share a state directory: `host::claim` decides which pod acts, and `host::lock` tracks which
 //! daemons are running.
 //!
@@ -15,9 +19,12 @@
 //!   certificate and the binaries.
 
 mod downgrade;
+mod external;
+mod gateway;
 pub mod install;
 mod migration;
 mod openflow;
+mod pre_stop;
 mod ready;
 mod reconnect;
 mod start;
@@ -41,17 +48,19 @@ pub struct HookArgs {
 enum HookCommand {
     /// Run a daemon in the foreground, as PID 1 of its container
     ///
-    /// Waits until the pod holds the node's claim and the daemon's lock is free. Then creates or
+    /// With --external, runs the command after `--`, and keeps the kernel's flows until
+    /// ovn-controller has installed new ones.
+    ///
+    /// Otherwise, waits until the pod holds the node's claim and the daemon's lock is free. Then creates or
     /// converts the database (ovsdb-server), or waits until it has a system-id and an ovn-remote
     /// (the other daemons). A daemon that crashes after more than a minute is restarted. If it
     /// crashes sooner, or twice in ten minutes, the container exits with the daemon's status.
-    #[command(hide = true)]
     Start(start::StartArgs),
-    /// Stop a daemon gracefully within 40 seconds, unless another pod holds the claim
+    /// Wait for the node's gateway ports to leave, then stop a daemon gracefully
     ///
-    /// Exits with status 1 if the daemon is still running after the timeout.
-    #[command(hide = true)]
-    PreStop(stop::PreStopArgs),
+    /// Takes at most 40 seconds more than --move-timeout. Exits with status 1 if the daemon cannot
+    /// be stopped.
+    PreStop(pre_stop::PreStopArgs),
     /// Check that the daemon responds, or that a standby could take over
     ///
     /// Exits within eight seconds: with status 0 if ready, otherwise with status 1 and the reason
@@ -70,7 +79,7 @@ pub fn run(args: HookArgs) -> ExitCode {
     one_thread::run(async {
         match args.command {
             HookCommand::Start(args) => start::run(args).await,
-            HookCommand::PreStop(args) => stop::run(args).await.map(|()| ExitCode::SUCCESS),
+            HookCommand::PreStop(args) => pre_stop::run(args).await.map(|()| ExitCode::SUCCESS),
             HookCommand::Ready(args) => Ok(ready::run(args).await),
             HookCommand::Export(args) => {
                 migration::request_export(&args).map(|()| ExitCode::SUCCESS)

@@ -32,7 +32,7 @@ const PENDING_FILE: &str = "openflow.pending";
 const ERROR_FILE: &str = "openflow.error";
 
 /// An older snapshot is ignored. This allows for an image pull between the stop and the start.
-const STALE_SNAPSHOT_THRESHOLD: Duration = Duration::from_secs(15 * 60);
+pub(super) const STALE_SNAPSHOT_THRESHOLD: Duration = Duration::from_secs(15 * 60);
 /// The longest time that a snapshot may delay the stop.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The longest time that a restore may take once the bridges exist. New connections wait meanwhile.

@@ -16,10 +16,10 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::ready::check_binaries;
 use super::supervise::{Exit, exit_code, linger, supervise};
-use super::{downgrade, takeover};
+use super::{downgrade, external, takeover};
 use crate::host::daemon::Daemon;
 use crate::host::foreign::remove_stale_files;
-use crate::host::pod::{Node, Pod};
+use crate::host::pod::{Node, Pod, PodArgs, PodKind};
 use crate::host::warm_restart::uptime;
 use crate::ovs::datapath::{is_configured, uses_kernel_datapath};
 use crate::ovs::run::run as run_tool;
@@ -60,9 +60,9 @@ pub struct StartArgs {
     #[arg(long, hide = true, value_name = "FILE")]
     schema: Option<PathBuf>,
     #[command(flatten)]
-    pod: Pod,
-    /// Additional arguments for the daemon
-    #[arg(last = true, value_name = "DAEMON_ARGS")]
+    pod: PodArgs,
+    /// The command (--external), or additional arguments for the daemon
+    #[arg(last = true, value_name = "ARGS")]
     daemon_arguments: Vec<OsString>,
 }
 
@@ -71,7 +71,12 @@ pub(super) async fn run(args: StartArgs) -> anyhow::Result<ExitCode> {
     // This must come first: PID 1 ignores SIGTERM as long as it has no handler.
     let shutdown = Shutdown::on_signals().context("cannot install signal handlers")?;
     let daemon = args.daemon;
-    let pod = &args.pod;
+    let pod = &match args.pod.kind() {
+        PodKind::Managed(pod) => pod,
+        PodKind::External(node) => {
+            return external::start::run(&node, daemon, &args.daemon_arguments, &shutdown).await;
+        }
+    };
 
     let _member = pod.node.state_dir.join(&pod.uid)?;
     if pod.is_stopping(daemon)? {

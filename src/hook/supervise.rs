@@ -19,23 +19,22 @@ use signal_hook_tokio::Signals;
 use tokio::process::Child;
 use tokio::time::{sleep, timeout};
 
+use super::gateway::HOOK_START_TIMEOUT;
 use super::reconnect::suspend_during_restarts;
 use super::stop::{release_if_last, stop_daemon};
 use super::tunnels::TunnelOverrides;
 use crate::host::changes::Changes;
 use crate::host::daemon::Daemon;
 use crate::host::lock::LOCK_POLL_INTERVAL;
-use crate::host::pod::Pod;
+use crate::host::pod::{Node, Pod};
 
 /// How long a daemon may take to stop after SIGTERM. A preStop hook that timed out leaves 20
 /// seconds of the grace period, and the agent needs some of them.
-const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for a running preStop hook, whose own timeout is shorter.
 const HOOK_EXIT_TIMEOUT: Duration = Duration::from_secs(45);
-/// How long to wait for a preStop hook to start after another client has stopped the daemon.
-const HOOK_START_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for the kubelet's SIGTERM after the preStop hook has exited.
-const SIGTERM_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const SIGTERM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a daemon exited.
 pub(super) enum Exit {
@@ -87,12 +86,7 @@ pub(super) async fn supervise(
             }
             () = sleep_until(next_check) => {
                 let overrides = overrides.get_or_insert_with(|| TunnelOverrides::load(&pod.node));
-                let delays = [
-                    pod.node.run_watchdog().await,
-                    overrides.reconcile(&pod.node).await,
-                ];
-                let delay = delays.into_iter().flatten().min();
-                tracing::trace!(next_check = ?delay, "checked the warm restart");
+                let delay = check_warm_restart(&pod.node, overrides).await;
                 next_check = delay.map(|delay| Instant::now() + delay);
             }
         }
@@ -110,6 +104,18 @@ pub(super) async fn supervise(
     tracing::info!("{daemon}: stopped by the preStop hook ({status})");
     linger(pod, daemon, shutdown).await?;
     Ok(Exit::Requested)
+}
+
+/// Runs the watchdog of `flow-restore-wait`, and updates the tunnels. Returns the delay until the
+/// next call, or `None` once the warm restart is over.
+pub(super) async fn check_warm_restart(
+    node: &Node,
+    overrides: &mut TunnelOverrides,
+) -> Option<Duration> {
+    let delays = [node.run_watchdog().await, overrides.reconcile(node).await];
+    let delay = delays.into_iter().flatten().min();
+    tracing::trace!(next_check = ?delay, "checked the warm restart");
+    delay
 }
 
 /// Returns how long to wait for a preStop hook after the daemon has exited.
@@ -166,7 +172,7 @@ pub(super) async fn linger(pod: &Pod, daemon: Daemon, shutdown: &Shutdown) -> an
 /// Reaps the orphans that PID 1 has inherited, but leaves the daemon to [`Child::wait`].
 ///
 /// Must not be called while another child of ours runs, because it would steal its exit status.
-fn reap_orphans(daemon_pid: Option<i32>) {
+pub(super) fn reap_orphans(daemon_pid: Option<i32>) {
     let peek = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
     loop {
         let pid = match waitid(Id::All, peek) {

@@ -18,6 +18,7 @@ use std::time::Duration;
 use tokio::process::Child;
 use tokio::time::{Instant, sleep};
 
+use super::openflow::STALE_SNAPSHOT_THRESHOLD;
 use crate::host::daemon::Daemon;
 use crate::host::lock::{LockError, read_state, replace_state};
 use crate::host::pod::Node;
@@ -33,8 +34,6 @@ use crate::ovs::tunnels::{
 const FORWARDING_FILE: &str = "tunnels";
 /// State file with the tunnels whose sessions the new `ovs-vswitchd` has to bring up.
 const PENDING_FILE: &str = "tunnels.awaited";
-/// An older list of forwarding tunnels is ignored.
-const STALE_LIST_THRESHOLD: Duration = Duration::from_secs(60);
 /// How long a session may take to come up after `flow-restore-wait`, which blocks BFD packets, is
 /// cleared. The peer may have died in the meantime, and only the session can detect that.
 const SESSION_UP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -148,7 +147,7 @@ impl Node {
 
     /// Returns the list of the previous `ovs-vswitchd`, and marks its tunnels as pending.
     fn await_forwarding_tunnels(&self) -> Result<Vec<String>, LockError> {
-        let names = self.read_tunnel_list(FORWARDING_FILE, STALE_LIST_THRESHOLD)?;
+        let names = self.read_tunnel_list(FORWARDING_FILE, STALE_SNAPSHOT_THRESHOLD)?;
         if !names.is_empty() {
             self.write_tunnel_list(PENDING_FILE, &names)?;
         }
@@ -157,7 +156,7 @@ impl Node {
 
     /// Whether the tunnels of the previous `ovs-vswitchd` have yet to be forced to forward.
     pub fn is_tunnel_restore_pending(&self) -> bool {
-        self.read_tunnel_list(FORWARDING_FILE, STALE_LIST_THRESHOLD)
+        self.read_tunnel_list(FORWARDING_FILE, STALE_SNAPSHOT_THRESHOLD)
             .is_ok_and(|names| !names.is_empty())
     }
 
@@ -216,7 +215,8 @@ impl TunnelOverrides {
             Vec::new()
         });
         // Any other parent could die and leave behind a daemon that treats every peer as alive.
-        if std::process::id() != 1 {
+        // The user's pod may have `hostPID` or an init process, but its container still ends with us.
+        if std::process::id() != 1 && !node.dirs.is_external {
             previous.clear();
         }
 
@@ -323,14 +323,14 @@ mod tests {
 
     #[rstest]
     #[case::fresh("100000\na\nb", 120, &["a", "b"])]
-    #[case::stale("100000\na", 160, &[])]
+    #[case::stale("100000\na", 1000, &[])]
     #[case::before_reboot("100000\na", 50, &[])]
     #[case::empty("", 120, &[])]
     #[case::blank_line("\n", 120, &[])]
     #[case::no_names("100000", 120, &[])]
     #[case::no_timestamp("a\nb\n", 120, &[])]
     fn parses_tunnel_list(#[case] text: &str, #[case] now: u64, #[case] expected: &[&str]) {
-        let names = parse_tunnel_list(text, Duration::from_secs(now), STALE_LIST_THRESHOLD);
+        let names = parse_tunnel_list(text, Duration::from_secs(now), STALE_SNAPSHOT_THRESHOLD);
         assert_eq!(names, expected);
     }
 
@@ -367,7 +367,7 @@ mod tests {
             let text = String::from_utf8_lossy(contents);
             let handover = Handover::parse(&text);
             let results = [
-                !parse_tunnel_list(&text, now, STALE_LIST_THRESHOLD).is_empty(),
+                !parse_tunnel_list(&text, now, STALE_SNAPSHOT_THRESHOLD).is_empty(),
                 handover.is_some_and(|handover| handover.is_in_flight(Daemon::OvsVswitchd, now)),
                 text.parse::<PodUid>().is_ok(),
                 !crate::ovs::schema::parse_interface_names(contents).is_empty(),

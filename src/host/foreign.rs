@@ -46,6 +46,17 @@ struct Evidence {
     pid: Option<i32>,
 }
 
+impl Node {
+    /// Whether the daemon is running, or that cannot be ruled out. Our own daemons hold their lock
+    /// in the state directory, but an external one only holds that of its pidfile.
+    pub(crate) fn is_running(&self, daemon: Daemon) -> bool {
+        if self.dirs.is_external {
+            return !matches!(find_lock_owner(&daemon.pid_file(&self.dirs)), Ok(None));
+        }
+        self.state_dir.is_running(daemon).unwrap_or(true)
+    }
+}
+
 /// Describes a foreign daemon that blocks our `ovsdb-server`, which must not be running.
 pub async fn find_foreign_ovs(node: &Node) -> anyhow::Result<Option<String>> {
     let server = find_foreign(Daemon::OvsdbServer, &node.dirs).await?;

@@ -6,6 +6,8 @@
 //! | `CLAIM.claim` | the holder's pod UID | serializes changes of the claim |
 //! | `DAEMON.lock` | | held by the daemon's process until it exits |
 //! | `DAEMON.stopping` | the pod whose preStop hook ran last | held while that hook runs |
+//! | `has-gateway-rows`, `stop-*` | see `stop_request` | |
+//! | `ready` | the latest pod whose agent became ready | |
 //! | `DAEMON.hand-over` | the phase of a warm restart | |
 //! | `warm-restart.lock` | | held for each step of a warm restart |
 //! | `tunnels` | tunnels that forwarded when `ovs-vswitchd` stopped, until they do again | |
@@ -209,7 +211,8 @@ fn is_locked(path: &Path) -> Result<bool, LockError> {
     if !path.exists() {
         return Ok(false);
     }
-    let file = open(path)?;
+    // Read access is enough, so a container that does not run as root can check too.
+    let file = File::open(path).map_err(io_error("open", path))?;
     Ok(!was_acquired(file.try_lock_shared(), path)?)
 }
 

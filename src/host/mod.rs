@@ -6,4 +6,5 @@ pub mod daemon;
 pub mod foreign;
 pub mod lock;
 pub mod pod;
+mod stop_request;
 pub mod warm_restart;

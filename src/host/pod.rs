@@ -38,6 +38,44 @@ pub(crate) struct Pod {
     pub uid: PodUid,
 }
 
+/// The flags of a hook that also works for daemons in the user's own pods.
+#[derive(Debug, Clone, clap::Args)]
+pub(crate) struct PodArgs {
+    /// The daemon is started by your own command. It must run with --pidfile
+    #[arg(long)]
+    external: bool,
+    #[command(flatten)]
+    node: Node,
+    /// Directory in which ovn-controller waits for this node's certificate; overrides --tls-dir
+    #[arg(long, env = "OVN_CHASSIS_CERTIFICATE_DIR", value_name = "DIR")]
+    certificate_dir: Option<PathBuf>,
+    /// This pod's metadata.uid
+    #[arg(long, env = "POD_UID", value_name = "UID")]
+    #[arg(required_unless_present = "external")]
+    pod_uid: Option<PodUid>,
+}
+
+/// Whose pod a hook runs in.
+pub(crate) enum PodKind {
+    Managed(Pod),
+    External(Node),
+}
+
+impl PodArgs {
+    pub fn kind(&self) -> PodKind {
+        let mut node = self.node.clone();
+        node.dirs.is_external = self.external;
+        match self.pod_uid.clone().filter(|_| !self.external) {
+            Some(uid) => PodKind::Managed(Pod {
+                node,
+                certificate_dir: self.certificate_dir.clone(),
+                uid,
+            }),
+            None => PodKind::External(node),
+        }
+    }
+}
+
 impl Pod {
     /// Returns whether this pod's ovn-controller has to wait for the node's own certificate.
     pub fn lacks_certificate(&self) -> bool {

@@ -30,7 +30,7 @@ const WATCHDOG_TIMEOUT: PolicyTimer =
     PolicyTimer::new("WATCHDOG_TIMEOUT", FLOW_RESTORE_WAIT_TIMEOUT);
 /// How long to wait for a new `ovn-controller` to install its flows.
 pub const FLOW_INSTALL_TIMEOUT: Duration = Duration::from_secs(40);
-/// A pod terminates within this time, so an older [`Phase::Stopping`] is stale.
+/// A daemon exits within this time, so an older [`Phase::Stopping`] is stale.
 const TERMINATION_GRACE_PERIOD: Duration = Duration::from_secs(60);
 /// How long the other daemon waits for a standby to start the successor of a stopped daemon.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(5);
@@ -171,7 +171,9 @@ impl Node {
     /// preserve. Returns whether it was set.
     pub(crate) async fn hold_flows(&self) -> anyhow::Result<bool> {
         let _lock = self.lock_warm_restart().await?;
-        datapath::remove_wait_before_clear(&self.dirs).await?;
+        if !self.dirs.is_external {
+            datapath::remove_wait_before_clear(&self.dirs).await?;
+        }
         if datapath::uses_kernel_datapath(&self.dirs).await? != Some(true) {
             self.write_handover(Daemon::OvsVswitchd, None)?;
             return Ok(false);
@@ -199,7 +201,7 @@ impl Node {
         }
 
         // Only a running ovs-vswitchd can acknowledge the change.
-        let wait = self.state_dir.is_running(Daemon::OvsVswitchd)?;
+        let wait = self.is_running(Daemon::OvsVswitchd);
         if let Err(error) = datapath::remove_flow_restore_wait(&self.dirs, wait).await {
             self.write_handover(Daemon::OvsVswitchd, previous)?;
             return Err(error.into());
@@ -211,14 +213,9 @@ impl Node {
         Ok(())
     }
 
-    /// Clears `flow-restore-wait` if the entrypoint set it but did not start `ovs-vswitchd`.
+    /// Clears `flow-restore-wait` if the entrypoint set it, but `ovs-vswitchd` is not running.
     pub(crate) async fn cancel_flow_hold(&self) {
-        if self.read_flow_hold().is_none()
-            || self
-                .state_dir
-                .is_running(Daemon::OvsVswitchd)
-                .unwrap_or(true)
-        {
+        if self.read_flow_hold().is_none() || self.is_running(Daemon::OvsVswitchd) {
             return;
         }
         if let Err(error) = self.release_flows(false).await {
@@ -250,7 +247,10 @@ impl Node {
 
     /// Preserves the old flows and records the restart, before `ovn-controller` starts.
     pub(crate) async fn begin_flow_install(&self) -> Result<(), LockError> {
-        if let Err(error) = datapath::set_wait_before_clear(&self.dirs).await {
+        // The settings of external daemons belong to the user.
+        if !self.dirs.is_external
+            && let Err(error) = datapath::set_wait_before_clear(&self.dirs).await
+        {
             tracing::warn!("ovn-controller may clear the old flows too early: {error}");
         }
         if let Err(error) = datapath::reset_nb_cfg(&self.dirs).await {

@@ -3,7 +3,10 @@
 //! It speaks the protocol of `ovs-appctl`: JSON-RPC 1.0 with one request and one reply per
 //! connection. Frequent calls use it because spawning a process is expensive on a busy node.
 
+use std::os::fd::OwnedFd;
+use std::os::unix::process::CommandExt;
 use std::path::Path;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use ovn_chassis_ovsdb::frame::{FrameReader, Message, request};
@@ -76,6 +79,27 @@ pub async fn send_command(
     call(socket, command, json!(arguments).to_string(), timeout)
         .await
         .map(into_text)
+}
+
+/// Connects now, but sends the command only once this process has exited. Nobody reads the reply.
+///
+/// A shell inherits the connection, and waits for the end of a pipe that this process keeps open.
+pub async fn send_command_at_exit(
+    socket: &Path,
+    command: &str,
+    arguments: &[&str],
+) -> std::io::Result<()> {
+    let stream = UnixStream::connect(socket).await?.into_std()?;
+    let shell = Command::new("/bin/sh")
+        .args(["-c", r#"read -r line; printf %s "$0""#])
+        .arg(request(0, command, json!(arguments).to_string()))
+        .stdin(Stdio::piped())
+        .stdout(OwnedFd::from(stream))
+        .stderr(Stdio::null())
+        .process_group(0)
+        .spawn()?;
+    std::mem::forget(shell);
+    Ok(())
 }
 
 /// Runs a transaction on the `Open_vSwitch` database at `socket`.

@@ -39,6 +39,13 @@ pub async fn override_all(socket: &Path) -> Result<(), AppctlError> {
         .map(drop)
 }
 
+/// Makes all interfaces follow their sessions again.
+pub async fn remove_all_overrides(socket: &Path) -> Result<(), AppctlError> {
+    send_command(socket, "bfd/set-forwarding", &["normal"], QUERY_TIMEOUT)
+        .await
+        .map(drop)
+}
+
 /// Makes an interface follow its session again. Fails if it has none.
 pub async fn remove_override(socket: &Path, name: &str) -> Result<(), AppctlError> {
     send_command(

@@ -182,6 +182,40 @@ failed_prestop_events() {
     -o jsonpath='{.items[*].metadata.uid}'
 }
 
+# event_messages REASON
+event_messages() {
+  k get events --field-selector "reason=$1" -o jsonpath='{range .items[*]}{.message}{"\n"}{end}'
+}
+
+assert_clean_stops() {
+  assert_output 'no preStop hook has failed' '' event_messages FailedPreStopHook
+  assert_output 'no gateway has stopped with ports' '' event_messages StoppedWithPorts
+}
+
+# assert_stop_keeps_traffic COMMAND...: COMMAND has the kubelet stop ovs-vswitchd on node-a.
+assert_stop_keeps_traffic() {
+  local pid
+  pid=$(daemon_pids node-a ovs-vswitchd)
+  flush_standby
+  start_flows 'north-south:vm3>outside'
+  open_connections download=2 remapped=2
+
+  "$@"
+  guest-exec "timeout 180 tail --pid=$pid -f /dev/null"
+
+  assert_output 'node-b hosts the port' "$(chassis_uuid node-b)" active_chassis
+  assert_connections_work
+}
+
+# Continues assert_stop_keeps_traffic.
+assert_return_keeps_traffic() {
+  connections open download=2 remapped=2
+  wait_for_new_pods node-a
+
+  assert_connections_work
+  assert_loss "north-south=$MAX_PLANNED_LOSS"
+}
+
 # restart_kubelet NODE [--node-labels=LABELS]: keeps its environment and its other flags.
 restart_kubelet() {
   # shellcheck disable=SC2016 # expanded on the node

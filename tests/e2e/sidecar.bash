@@ -4,6 +4,13 @@
 source "$(dirname "${BASH_SOURCE[0]}")/helpers.bash"
 source "$REPO/benches/packet-loss/strategies/sidecar.bash"
 
+deploy_example() {
+  install_daemons
+  set_roles 'node-a node-b node-c' 'node-a node-b'
+  create_topology
+  ensure_gateways node-a:30 node-b:20
+}
+
 assert_park_keeps_traffic() {
   start_flows 'east-west:vm1>vm2' 'north-south:vm3>outside'
   open_connections download=2 remapped=2

@@ -11,6 +11,7 @@
 )]
 
 mod chassis;
+mod external;
 mod migration;
 mod node;
 mod openflow;

@@ -22,6 +22,7 @@ pub const VSWITCHD: &str = "ovs-vswitchd";
 pub const CONTROLLER: &str = "ovn-controller";
 
 const BINARY: &str = env!("CARGO_BIN_EXE_ovn-chassis");
+const UNSHARE: [&str; 5] = ["unshare", "--pid", "--fork", "--kill-child", "--mount-proc"];
 /// Long enough for a loaded machine. A passing test never reaches it.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -314,9 +315,32 @@ impl Pod<'_> {
 
     /// Starts the entrypoint in its own PID namespace, as a container runtime does.
     pub fn start_as_pid_1(&self, daemon: &str, timers: &[Timer]) -> Container {
-        let unshare = ["unshare", "--pid", "--fork", "--kill-child", "--mount-proc"];
         let entrypoint = self.entrypoint(daemon, &[], timers);
-        self.start_container(daemon, wrap(&unshare, &entrypoint))
+        self.start_container(daemon, wrap(&UNSHARE, &entrypoint))
+    }
+
+    /// Runs a shell script in its own PID namespace, without our entrypoint.
+    pub fn run_as_pid_1(&self, script: &str) -> Container {
+        let mut command = self.command(Path::new("sh"));
+        self.start_container("script", wrap(&UNSHARE, command.args(["-c", script])))
+    }
+
+    /// Runs a shell script behind `hook start --external`.
+    pub fn start_external(&self, daemon: &str, script: &str, timers: &[Timer]) -> Container {
+        let mut command = self.hook("start");
+        command
+            .args(["--external", daemon, "--", "sh", "-c", script])
+            .env_remove("POD_UID")
+            .env("RUST_LOG", LOG_FILTER)
+            .envs(timers.iter().map(|timer| timer.variable()));
+        self.start_container(daemon, command)
+    }
+
+    /// Runs `pre-stop --external` in the namespaces of a process.
+    pub fn pre_stop_beside(&self, pid: i32, daemon: &str) -> Outcome {
+        let nsenter = ["nsenter", "--pid", "--mount", "--target", &pid.to_string()];
+        let mut hook = self.command(&PRE_STOP_SCRIPT);
+        Outcome::capture(&mut wrap(&nsenter, hook.args(["--external", daemon])))
     }
 
     fn entrypoint(&self, daemon: &str, flags: &[&str], timers: &[Timer]) -> Command {

@@ -72,7 +72,7 @@ fn external_hook_stops_no_successor() {
     node.configure("unix:/nonexistent");
     pod.wait_until_ready(VSWITCHD);
     let mut hook = pod.spawn_pre_stop_with(OVSDB, &["--external"]);
-    hook.wait_for_next_run("ovs-vswitchd.pid is still locked");
+    hook.wait_for_next_run("waiting for the hook of ovs-vswitchd");
 
     let first = node.pid(OVSDB);
     kill_process(first);

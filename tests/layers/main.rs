@@ -51,10 +51,12 @@ const AGENT_ORDER: &[&str] = &[
     "health",
     "gateway_probe",
     "barrier",
+    "stop_requests",
     "transfers",
     "verification",
     "decide",
     "metrics",
+    "readiness",
     "report",
     "reconcile",
 ];

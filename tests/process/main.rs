@@ -58,6 +58,7 @@ mod rollout_order;
 mod scale;
 mod service_names;
 mod sidecar;
+mod sidecar_hooks;
 mod system_id;
 mod validation;
 mod workload_protection;

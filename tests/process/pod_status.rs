@@ -30,7 +30,7 @@ fn image_pull_failure_is_reported() {
 
     let state = json!({"waiting": {"reason": "ImagePullBackOff"}});
     world.set_pod_status(&pod, "False", state);
-    let fragments = ["pull-a: ", &pod, "none.example/pod", "spec.image"];
+    let fragments = ["pull-a: ", &pod, "none.example/pod", "cannot be pulled"];
     world.wait_condition_message("MaintenanceReady", "False", "MaintenanceError", &fragments);
 
     world.force_delete_pod(&pod);

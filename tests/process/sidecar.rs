@@ -1,14 +1,12 @@
 //! Sidecar mode: plain daemons in somebody else's pod, and the agent with `--external`.
 
-use std::process::Command;
-
 use serde_json::{Value, json};
 use test_support::central::Topology;
-use test_support::daemon::{CommandError, Daemon, DaemonCommand, run};
+use test_support::daemon::{Daemon, DaemonCommand};
 use test_support::kube_api::{
     DAEMON_SET, NODE as NODE_KIND, OVN_CHASSIS, POD, SECRET, format_condition,
 };
-use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
+use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, LOG_FILTER, World};
 use test_support::{binaries, poll_until, poll_until_true, repository_root};
 
 use crate::chart::{CHART, helm};
@@ -17,20 +15,29 @@ use crate::confinement::MINIMAL_VALUES;
 use crate::docs_examples::{adapt_block, prepare_home, read_code_blocks, run_script};
 use crate::gateways::{has_gateway_flag, patch_spec, wait_for_message};
 
-const NODE: &str = "node-a";
-const ID: &str = "their-id";
+pub const NODE: &str = "node-a";
+pub const ID: &str = "their-id";
 const ZONES: &str = "availability-zones=nova";
 
 /// One gateway whose daemons run before ovn-chassis is installed.
-struct Cloud {
-    vswitchd: Daemon,
-    pod: Value,
-    world: World,
+pub struct Cloud {
+    pub vswitchd: Daemon,
+    pub pod: Value,
+    pub world: World,
 }
 
 impl Cloud {
-    fn new() -> Self {
-        let mut world = World::with_guide_names(Topology::default());
+    pub fn new() -> Self {
+        Self::with_topology(Topology::default())
+    }
+
+    /// For a test that binds ports by hand.
+    pub fn without_northd() -> Self {
+        Self::with_topology(Topology::default().without_northd())
+    }
+
+    fn with_topology(topology: Topology) -> Self {
+        let mut world = World::with_guide_names(topology);
         apply(&world, &read_example("agent-rbac.yaml"));
         world.add_node(NODE, true, true);
         let pod = json!({
@@ -70,7 +77,7 @@ impl Cloud {
     }
 
     /// Starts the controller, with an OVNChassis that selects the pods with this `app` label.
-    fn install(&mut self, app: &str) {
+    pub fn install(&mut self, app: &str) {
         self.world.create_chassis(selecting(app));
         self.world.start_controller(&["--no-operator"], &[]);
     }
@@ -81,25 +88,31 @@ impl Cloud {
         command.args(["--external", "--pod-uid", uid])
     }
 
-    fn start_agent(&mut self) {
+    pub fn start_agent(&mut self) {
+        self.world.node_mut(NODE).agent = None;
         self.world.node_mut(NODE).agent = Some(self.agent_command().start());
     }
 
-    /// Runs the preStop hook of a daemon's container, which has no `POD_UID`.
-    fn pre_stop(&self, daemon: &str) -> Result<String, CommandError> {
+    /// Returns the preStop hook of a daemon's container, which has no `POD_UID`.
+    pub fn pre_stop(&self, daemon: &str) -> DaemonCommand {
         let node = self.world.node(NODE);
-        let mut command = Command::new(binaries::ovn_chassis());
-        command
-            .args(["hook", "pre-stop", "--external", daemon])
-            .env("OVS_RUNDIR", &node.ovs_rundir)
-            .env("OVN_RUNDIR", &node.ovn_rundir);
-        run(&mut command, DEFAULT_TIMEOUT)
+        DaemonCommand::new(
+            &format!("{daemon}-hook"),
+            binaries::ovn_chassis(),
+            &node.dir,
+        )
+        .args(["hook", "pre-stop", "--external", daemon])
+        .path_env("OVS_RUNDIR", &node.ovs_rundir)
+        .path_env("OVN_RUNDIR", &node.ovn_rundir)
+        .path_env("OVN_CHASSIS_RUN_DIR", &node.run_dir)
+        .env("RUST_LOG", LOG_FILTER)
     }
 
     /// Acts as the kubelet.
     fn delete_pod(&mut self) {
-        for daemon in ["ovn-controller", "ovs-vswitchd", "ovsdb-server"].repeat(2) {
-            self.pre_stop(daemon).unwrap();
+        let daemons = ["ovn-controller", "ovs-vswitchd", "ovsdb-server"];
+        for mut hook in daemons.map(|daemon| self.pre_stop(daemon).start()) {
+            assert!(hook.wait(DEFAULT_TIMEOUT).success(), "{}", hook.log());
         }
         let node = self.world.node_mut(NODE);
         let controller = node.ovn_controller.as_mut().unwrap();
@@ -118,7 +131,7 @@ impl Cloud {
     }
 
     #[track_caller]
-    fn wait_node_condition(&self, type_: &str, fragments: &[&str]) {
+    pub fn wait_node_condition(&self, type_: &str, fragments: &[&str]) {
         poll_until(&format!("{type_} {fragments:?}"), DEFAULT_TIMEOUT, || {
             let node = self.world.chassis_node(NODE).unwrap_or_default();
             let text = format_condition(&node, type_);

@@ -50,10 +50,21 @@ wait_for_pods() {
   eventually 120 'all old pods are gone' pods_replaced "$@"
 }
 
-# delete_pods NODE: waits until their successors work.
+# delete_pods NODE: waits until the next ones work.
 delete_pods() {
+  stop_pods "$1"
+  wait_for_new_pods "$1"
+}
+
+# stop_pods NODE
+stop_pods() {
+  get_pods --field-selector "spec.nodeName=$1" -o name |
+    xargs kubectl -n "$NAMESPACE" delete --timeout=400s
+}
+
+# wait_for_new_pods NODE
+wait_for_new_pods() {
   local on_node=(--field-selector "spec.nodeName=$1" -o name)
-  get_pods "${on_node[@]}" | xargs kubectl -n "$NAMESPACE" delete --timeout=120s
   eventually 120 "$1 has new pods" output_matches . get_pods "${on_node[@]}"
   get_pods "${on_node[@]}" | xargs kubectl -n "$NAMESPACE" wait --for=condition=Ready --timeout=300s
   wait_for_recovery

@@ -39,6 +39,23 @@ can_reach() {
   [ "$(jq '.sent > 3 and .lost == 0' <<<"$result")" = true ]
 }
 
+# Nothing answers a workload's ARP requests while its node has no ovs-vswitchd. Static entries
+# separate that loss from the loss of the kernel's flows.
+use_static_arp() {
+  # shellcheck disable=SC2016 # expanded in the guest
+  guest-exec '
+    for vm in vm1 vm2 vm3; do
+      for host in 01 11 12 13; do
+        echo "neigh replace 192.168.70.${host#0} lladdr 0a:00:00:00:70:$host dev eth0"
+      done | ip -n $vm -batch - || exit
+    done'
+}
+
+use_dynamic_arp() {
+  # shellcheck disable=SC2016 # expanded in the guest
+  guest-exec 'for vm in vm1 vm2 vm3; do ip -n $vm neigh flush dev eth0 nud permanent || exit; done'
+}
+
 kill_traffic() {
   # shellcheck disable=SC2016 # expanded in the guest
   guest-exec 'kill -9 $(cat /tmp/flows/*/*.pid 2>/dev/null) 2>/dev/null; rm -rf /tmp/flows'

@@ -1,5 +1,5 @@
-# The same as `sidecar`, without the preStop hooks.
+# The same as `sidecar`, without the preStop hooks and `hook start`.
 
 source "$REPO/benches/packet-loss/strategies/sidecar.bash"
 
-EXAMPLE_FILTER=/preStop/d
+EXAMPLE_FILTER='/preStop/d; s/\[.*, hook, start, .*/[env]/'

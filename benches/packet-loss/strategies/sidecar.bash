@@ -40,3 +40,15 @@ install_daemons() {
 }
 
 uninstall_daemons() { print_example | kubectl delete --timeout=120s -f -; }
+
+# This includes minReadySeconds. The next rollout would replace all younger pods at once.
+wait_for_example() {
+  k rollout status daemonset/chassis --timeout=900s
+  wait_for_recovery
+}
+
+restart_example() {
+  wait_for_example
+  k rollout restart daemonset/chassis
+  wait_for_example
+}

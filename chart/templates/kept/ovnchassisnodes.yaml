@@ -613,6 +613,7 @@ spec:
                           - Cordon
                           - Failure
                           - Rollout
+                          - Stop
                           - FailedReturn
                           - HoldDown
                           type: string
@@ -815,13 +816,14 @@ spec:
                     properties:
                       cause:
                         description: |-
-                          The first of these that applies: `Request`, `Cordon`, `Failure`, `Rollout`, `FailedReturn`
-                          or `HoldDown`.
+                          The first of these that applies: `Request`, `Cordon`, `Failure`, `Rollout`, `Stop`,
+                          `FailedReturn` or `HoldDown`.
                         enum:
                         - Request
                         - Cordon
                         - Failure
                         - Rollout
+                        - Stop
                         - FailedReturn
                         - HoldDown
                         type: string
@@ -906,6 +908,30 @@ spec:
                     description: Number of gateway ports that are still bound to the node.
                     format: int32
                     type: integer
+                  stopResponse:
+                    description: The response to `stopRequest`.
+                    properties:
+                      allowed:
+                        description: Whether the daemons may stop, because the ports have left or cannot leave.
+                        type: boolean
+                      id:
+                        description: The `id` of the request.
+                        format: int64
+                        type: integer
+                      message:
+                        description: Why gateway ports stay on the node. Unset if they are moving or have left.
+                        maxLength: 4096
+                        type: string
+                      observedGeneration:
+                        description: |-
+                          The latest `generation` of the request at which the move was in progress. If this falls
+                          behind, the hook stops waiting.
+                        format: int64
+                        type: integer
+                    required:
+                    - id
+                    - observedGeneration
+                    type: object
                   transfers:
                     description: The connections that the agent sends or receives, while gateway ports move.
                     items:
@@ -1062,6 +1088,25 @@ spec:
                 required:
                 - name
                 - state
+                type: object
+              stopRequest:
+                description: |-
+                  Set while the preStop hook of ovs-vswitchd runs on a node with gateway rows. It parks the
+                  node.
+                properties:
+                  generation:
+                    description: >-
+                      Starts at 1. The hook increments it every few seconds, to notice if nobody
+                      answers any more.
+                    format: int64
+                    type: integer
+                  id:
+                    description: Identifies one run of the hook.
+                    format: int64
+                    type: integer
+                required:
+                - generation
+                - id
                 type: object
               transferEndpoint:
                 description: Set with `spec.transferConnections`, if the node may host gateway ports.

@@ -40,6 +40,7 @@ pub use external::certificate_request::*;
 pub use node::lifecycle::*;
 pub use node::placement::*;
 pub use node::probe::*;
+pub use node::stop::*;
 pub use node::transfer::*;
 pub use node::tunnels::*;
 pub use node::update::*;

@@ -96,6 +96,15 @@ pub struct Fault {
     pub age: Duration,
 }
 
+/// What the kubelet is stopping.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StopKind {
+    /// A pod that was deleted.
+    Pod,
+    /// Containers of a pod that stays, for example after a failed liveness probe.
+    Container,
+}
+
 /// The result of [`assess`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Assessment {
@@ -108,6 +117,8 @@ pub struct Assessment {
     pub follows: Answer,
     /// It does not follow for a reason that ends within [`RESTART_GRACE_PERIOD`].
     pub is_restarting: bool,
+    /// Set while a preStop hook is about to stop its switch.
+    pub stop: Option<StopKind>,
     /// It does not follow because of `ovn-match-northd-version`.
     pub is_paused: bool,
     /// ovs-vswitchd has run on the node since it joined.
@@ -201,6 +212,7 @@ pub fn assess(evidence: Evidence<'_>) -> Assessment {
         failed_networks: find_failed_networks(node),
         follows: Answer::Yes,
         is_restarting: false,
+        stop: None,
         is_paused: false,
         has_run,
         is_new: !has_run && tunnels.is_some() && absence.is_none(),
@@ -217,6 +229,7 @@ pub fn assess(evidence: Evidence<'_>) -> Assessment {
     }
 
     assessment.forwards = evidence.forwards();
+    assessment.stop = evidence.find_stop();
     let pause = node.condition(VERSIONS_COMPATIBLE);
     let pause = pause.filter(|condition| NodeReason::PausedByVersionPin.matches(condition));
     assessment.is_paused = pause.is_some();
@@ -347,12 +360,27 @@ impl<'a> Evidence<'a> {
             .find(|failure| self.is_lasting(failure))
     }
 
+    fn find_stop(&self) -> Option<StopKind> {
+        self.chassis_node.stop_request()?;
+        match self.pods().iter().any(|pod| pod.terminating) {
+            true => Some(StopKind::Pod),
+            false => Some(StopKind::Container),
+        }
+    }
+
+    /// Whether the preStop hooks keep the daemons running, whatever the state of their pods.
+    fn is_stop_delayed(&self) -> bool {
+        let response = self.chassis_node.stop_response();
+        self.chassis_node.stop_request().is_some() && response.is_none_or(|r| !r.allowed)
+    }
+
     /// Describes a restart or handover that is in progress.
     fn find_restart(&self) -> Option<String> {
         if let Some(failure) = self.daemon_failures().next() {
             return Some(quote(failure));
         }
-        if pods::are_restarting(self.pods(), self.now) || self.has_starting_pod() {
+        let has_restart = pods::are_restarting(self.pods(), self.now) || self.has_starting_pod();
+        if has_restart && !self.is_stop_delayed() {
             return Some("its pods are restarting".to_owned());
         }
         self.is_in_handover()
@@ -448,6 +476,7 @@ pub fn has_same_report(old: &OVNChassisNode, new: &OVNChassisNode) -> bool {
     types.all(|type_| summarize(old, type_) == summarize(new, type_))
         && old.failed_networks() == new.failed_networks()
         && old.probes() == new.probes()
+        && old.stop_request() == new.stop_request()
 }
 
 /// Returns what a node that is not a gateway yet has to wait for, if its declared uplinks are not

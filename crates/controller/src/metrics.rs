@@ -92,7 +92,7 @@ impl ControllerMetrics {
             port_moves: metrics.add(
                 "controller_gateway_port_moves",
                 "Gateway ports that the controller moved, by cause: drain, park, rollout, \
-                 failover, return or undo",
+                 stop, failover, return or undo",
                 Family::default(),
             ),
         };

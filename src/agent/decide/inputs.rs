@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use ovn_chassis_api::{ProbeStatus, TransferEndpoint, TransferResult};
+use ovn_chassis_api::{ProbeStatus, StopRequest, TransferEndpoint, TransferResult};
 
 use crate::agent::apply::gateway_flag;
 use crate::agent::apply::history::ApplyHistory;
@@ -31,6 +31,7 @@ pub struct Inputs {
     pub problems: Problems,
     pub used_networks: UsedNetworks,
     pub gateway_probes: ProbeResults,
+    pub stop_request: Option<StopRequest>,
     pub transfer_endpoint: Option<TransferEndpoint>,
     pub transfer_results: Vec<TransferResult>,
     pub verifier: Verifier,

@@ -153,6 +153,7 @@ fn observed_status(inputs: &Inputs) -> OVNChassisNodeStatus {
         }),
         revision: inputs.verifier.status(),
         probes: inputs.probe_statuses(),
+        stop_request: inputs.stop_request,
         controller_pod: snapshot.controller_pod.clone(),
         workloads_unbound: snapshot.links.as_ref().is_some_and(|links| {
             !links.workloads.is_empty() && !links.workloads.values().any(|is_bound| *is_bound)

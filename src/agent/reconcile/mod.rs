@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use kube::runtime::watcher;
 use kube::{Api, Client};
-use ovn_chassis_api::{OVNChassisNode, TransferResult};
+use ovn_chassis_api::{OVNChassisNode, StopRequest, TransferResult};
 use ovn_chassis_conntrack::Identity;
 use ovn_chassis_ovsdb::View;
 use ovn_chassis_runtime::k8s::watch::{OnMissingKind, watch_into_cache};
@@ -33,9 +33,11 @@ use super::observe::host::{read_addresses, read_hostname};
 use super::observe::links::{LinkMonitor, Links};
 use super::observe::probe::{ProbeError, Probes, count_workloads, probe_daemons};
 use super::observe::snapshot::{DatabaseError, Snapshot};
+use super::readiness::become_ready;
 use super::report::{log_transitions, sync_status};
 use super::restart::{Restarts, complete_restarts};
 use super::state_file::{read_state_file, write_state_file};
+use super::stop_requests::relay_stop_requests;
 use super::transfers::Transfers;
 use super::uplinks::UplinkMonitor;
 use super::verification::store::VerifierStore;
@@ -73,6 +75,7 @@ pub async fn run(
     });
     let (restart_steps, restarts) = watch::channel(());
     let (publish_barrier, passed_barrier) = watch::channel(None);
+    let (publish_stop, stop_request) = watch::channel(None);
     let (publish_targets, probe_targets) = watch::channel(Vec::new());
     let (publish_results, probe_results) = watch::channel(ProbeResults::new());
     let (publish_report, reports) = watch::channel(None);
@@ -94,7 +97,6 @@ pub async fn run(
         args,
         node,
         claim,
-        health,
         metrics,
         key: key.clone(),
         cache: &cache,
@@ -104,6 +106,7 @@ pub async fn run(
         probes: publish_probes.subscribe(),
         restarts: restarts.clone(),
         passed_barrier,
+        stop_request,
         transfer_results,
         publish_targets,
         probe_results: probe_results.clone(),
@@ -145,6 +148,9 @@ pub async fn run(
         probe_results,
         &publish_barrier,
     );
+    let changed = chassis_node_changed.clone();
+    let stop_task = relay_stop_requests(node, &key, &cache, changed, &publish_stop);
+    let ready_task = become_ready(node, &args.pod_uid, view.clone(), reports.clone(), health);
     let network_task = probe_networks(probe_targets, &publish_results);
     let status_task = sync_status(
         api,
@@ -172,6 +178,8 @@ pub async fn run(
         never = watch_task => match never {},
         never = status_task => match never {},
         never = barrier_task => match never {},
+        never = stop_task => match never {},
+        never = ready_task => match never {},
         never = transfers.run() => match never {},
         never = network_task => match never {},
         never = probe_task => match never {},
@@ -186,7 +194,6 @@ struct Reconciler<'a> {
     node: &'a Node,
     /// The agent writes only while its pod holds this claim.
     claim: &'a Claim,
-    health: &'a Health,
     metrics: &'a AgentMetrics,
     key: ObjectKey,
     cache: &'a Cache<OVNChassisNode>,
@@ -196,6 +203,7 @@ struct Reconciler<'a> {
     probes: watch::Receiver<Probes>,
     restarts: watch::Receiver<()>,
     passed_barrier: watch::Receiver<Option<i64>>,
+    stop_request: watch::Receiver<Option<StopRequest>>,
     transfer_results: watch::Receiver<Vec<TransferResult>>,
     publish_targets: watch::Sender<Vec<Target>>,
     probe_results: watch::Receiver<ProbeResults>,
@@ -243,6 +251,7 @@ impl Reconciler<'_> {
                 _ = self.probes.changed() => {}
                 _ = self.restarts.changed() => {}
                 _ = self.passed_barrier.changed() => {}
+                _ = self.stop_request.changed() => {}
                 _ = self.transfer_results.changed() => {}
                 _ = self.probe_results.changed() => {}
                 () = self.uplinks.changed(&self.inputs.uplinks.devices) => {}
@@ -270,6 +279,7 @@ impl Reconciler<'_> {
         let health_due_at = self.inputs.update_health(now);
         let passed_barrier = self.sync_gateway_probes();
         self.inputs.transfer_results = self.transfer_results.borrow_and_update().clone();
+        self.inputs.stop_request = *self.stop_request.borrow_and_update();
         let may_verify = manages_node && self.inputs.snapshot.unreadable_spec.is_none();
         if may_verify && self.verify(&chassis_node) {
             // The observations refer to the previous settings.
@@ -308,14 +318,10 @@ impl Reconciler<'_> {
     fn observe_chassis_node(&mut self) -> Option<OVNChassisNode> {
         let Some(chassis_node) = self.cache.get(&self.key) else {
             if self.cache.is_synced(&self.key.namespace) {
-                let reason = "there is no OVNChassisNode for this node";
-                self.health.set_not_ready("spec", reason);
                 return None;
             }
-            self.health.set_not_ready("spec", "not synced yet");
             return self.verifier_store.interrupted_chassis_node();
         };
-        self.health.set_ready("spec");
 
         if !self.verifier_store.belongs_to(&chassis_node) {
             self.inputs.verifier = Verifier::default();
@@ -362,13 +368,11 @@ impl Reconciler<'_> {
         match self.read_database() {
             Ok((database, links)) => {
                 self.inputs.snapshot.links = links;
-                self.health.set_ready("database");
                 self.inputs.snapshot.last_database = Some(database);
                 self.inputs.snapshot.database_error = None;
                 self.unreachable_since = None;
             }
             Err(error) => {
-                self.health.set_not_ready("database", &error.to_string());
                 self.inputs.snapshot.links = None;
                 self.inputs.snapshot.database_error = Some(error);
                 self.unreachable_since.get_or_insert(now);

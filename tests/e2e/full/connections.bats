@@ -33,6 +33,12 @@ move() {
   done
 }
 
+@test "connections survive the deletion of a gateway's pods" {
+  assert_stop_keeps_traffic stop_pods node-a
+  assert_return_keeps_traffic
+  assert_clean_stops
+}
+
 @test "without the field, a park ends every connection" {
   defer set_transfer true
   set_transfer false

@@ -3,20 +3,41 @@
 
 source "$BATS_TEST_DIRNAME/../sidecar.bash"
 
-setup_file() {
-  install_daemons
-  set_roles 'node-a node-b node-c' 'node-a node-b'
-  create_topology
-  ensure_gateways node-a:30 node-b:20
-}
+setup_file() { deploy_example; }
 
-@test "deleted pod keeps its Chassis row" {
+@test "deleted pod keeps its flows and its Chassis row" {
   row=$(chassis_uuid node-c)
+  defer use_dynamic_arp
+  use_static_arp
+  start_flows 'east-west:vm3>vm2' 'north-south:vm3>outside'
 
   delete_pods node-c
 
+  assert_loss east-west=0 north-south=0
   assert_output 'the row is the same' "$row" chassis_uuid node-c
-  eventually 60 'vm3 reaches vm2' can_reach vm3 vm2
+}
+
+@test "deleted pod of a gateway keeps its connections" {
+  assert_stop_keeps_traffic stop_pods node-a
+  assert_return_keeps_traffic
+  assert_clean_stops
+}
+
+@test "wrong Southbound port stops a rollout at the first node" {
+  wait_for_example
+  k get daemonset/chassis -o json | sed 's/:6642/:6999/g' | k replace -f -
+
+  # The new pod gets this far only after more than minReadySeconds.
+  eventually 300 'the new switch gives up waiting for flows' \
+    output_matches 'flows are still missing' chassis_condition OVSReady
+  assert_output_matches 'the cause is reported' 'not connected to the Southbound' \
+    chassis_condition ControllerReady
+  assert_output 'one pod is updated, and two are ready' '1 2' \
+    k get daemonset/chassis -o jsonpath='{.status.updatedNumberScheduled} {.status.numberReady}'
+
+  k rollout undo daemonset/chassis
+  wait_for_example
+  eventually 60 'vm3 reaches the provider network' can_reach vm3 outside
 }
 
 @test "park keeps traffic flowing" {

@@ -3,6 +3,7 @@
 pub mod lifecycle;
 pub mod placement;
 pub mod probe;
+pub mod stop;
 pub mod transfer;
 pub mod tunnels;
 pub mod update;
@@ -20,6 +21,7 @@ use serde_with::skip_serializing_none;
 use self::lifecycle::Lifecycle;
 use self::placement::ParkingCause;
 use self::probe::{ProbeFailure, ProbeState, ProbeStatus};
+use self::stop::{StopRequest, StopResponse};
 use self::transfer::{MAX_TRANSFERS, TransferEndpoint, TransferResult};
 use self::tunnels::{MAX_UNREACHABLE_PEERS, UnreachablePeer};
 use self::update::{RolloutSlot, UpdateHistory};
@@ -351,6 +353,17 @@ impl OVNChassisNode {
         status.and_then(|status| status.passed_barrier).unwrap_or(0)
     }
 
+    /// `status.stopRequest`.
+    pub fn stop_request(&self) -> Option<StopRequest> {
+        self.status.as_ref()?.stop_request
+    }
+
+    /// `status.lifecycle.stopResponse`, unless that is for an earlier run of the hook.
+    pub fn stop_response(&self) -> Option<&StopResponse> {
+        let response = self.lifecycle().placement.stop_response.as_ref()?;
+        (response.id == self.stop_request()?.id).then_some(response)
+    }
+
     /// The address from and to which the node transfers connections, if it does.
     pub fn transfer_ip(&self) -> Option<IpAddr> {
         let ip = self.spec.node_ip.as_ref()?.parse().ok()?;
@@ -491,6 +504,9 @@ pub struct OVNChassisNodeStatus {
     /// The latest `lifecycle.barrier` after which ovn-controller and ovs-vswitchd were idle, and
     /// `probes` was current.
     pub passed_barrier: Option<i64>,
+    /// Set while the preStop hook of ovs-vswitchd runs on a node with gateway rows. It parks the
+    /// node.
+    pub stop_request: Option<StopRequest>,
     /// Set with `spec.transferConnections`, if the node may host gateway ports.
     pub transfer_endpoint: Option<TransferEndpoint>,
     /// The results of those `lifecycle.transfers` in which the node has received connections.

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 
 use super::probe::ProbeFailure;
+use super::stop::StopResponse;
 use super::transfer::TransferSummary;
 use crate::serialization::is_false;
 
@@ -40,6 +41,8 @@ pub struct PlacementStatus {
     pub failed_successors: Vec<FailedSuccessor>,
     /// What has become of the connections in the latest planned move or return of the node's ports.
     pub last_transfer: Option<TransferSummary>,
+    /// The response to `stopRequest`.
+    pub stop_response: Option<StopResponse>,
 }
 
 impl PlacementStatus {
@@ -53,8 +56,8 @@ impl PlacementStatus {
 #[skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Parking {
-    /// The first of these that applies: `Request`, `Cordon`, `Failure`, `Rollout`, `FailedReturn`
-    /// or `HoldDown`.
+    /// The first of these that applies: `Request`, `Cordon`, `Failure`, `Rollout`, `Stop`,
+    /// `FailedReturn` or `HoldDown`.
     pub cause: ParkingCause,
     /// The end of the hold-down time, and so the earliest return once no other cause is left. Unset
     /// while the node does not work.
@@ -79,6 +82,8 @@ pub enum ParkingCause {
     Failure,
     /// `spec.rolloutSlot.park` is set.
     Rollout,
+    /// `status.stopRequest` is set.
+    Stop,
     /// The node did not claim its ports when they returned.
     FailedReturn,
     /// The other causes have ended.

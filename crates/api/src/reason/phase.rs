@@ -31,7 +31,7 @@ pub enum Reason {
     MovingTraffic,
     /// The gateway's traffic has been moved away while a rollout updates it.
     RollingGateway,
-    /// The gateway's traffic has been moved away because it is cordoned or parked.
+    /// The gateway's traffic has been moved away because it is cordoned, parked or stopping.
     Parked,
     /// The gateway is parked, but no other chassis can take some of its ports.
     PortsNotMovable,

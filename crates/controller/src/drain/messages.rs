@@ -55,7 +55,9 @@ pub fn default_reason(phase: NodePhase, observed: &ObservedNode) -> Reason {
         Pending => Reason::SettingsChanged,
         Active => Reason::UpToDate,
         MovingTraffic | Parked | Returning => match observed.placement.cause() {
-            Some(ParkingCause::Request | ParkingCause::Cordon) => Reason::Parked,
+            Some(ParkingCause::Request | ParkingCause::Cordon | ParkingCause::Stop) => {
+                Reason::Parked
+            }
             Some(ParkingCause::Failure) => Reason::GatewayFailed,
             Some(ParkingCause::Rollout) => Reason::RollingGateway,
             Some(ParkingCause::FailedReturn) => Reason::MoveUndone,
@@ -106,7 +108,7 @@ pub fn explain_phase(observed: &ObservedNode, state: &NodeState) -> PhaseExplana
             );
             join(&[&unknown, &last_error])
         }
-        Parked if reason == Reason::Parked => return explain_parked_by_user(observed, state),
+        Parked if reason == Reason::Parked => return explain_parked(observed, state),
         Parked if reason == Reason::RollingGateway => {
             "a rollout is updating it; the gateway priority is restored once it has settled".into()
         }
@@ -180,6 +182,7 @@ fn explain_move(
 ) -> PhaseExplanation {
     let last_error = &format_last_error(state);
     let subject = match reason {
+        _ if observed.health.stop.is_some() => "the preStop hook is waiting",
         Reason::Parked => "parking is waiting",
         Reason::RollingGateway => "the rollout is waiting",
         _ => "waiting",
@@ -237,7 +240,7 @@ fn format_unmovable(plan: &FailoverPlan) -> String {
     join(&[&ports, &format_list("unhealthy gateways", &faults)])
 }
 
-fn explain_parked_by_user(observed: &ObservedNode, state: &NodeState) -> PhaseExplanation {
+fn explain_parked(observed: &ObservedNode, state: &NodeState) -> PhaseExplanation {
     let database_error = observed.database_error.as_deref().unwrap_or_default();
     let plan = match &observed.placement.departure {
         // It has taken ports as a last resort, or a successor has appeared for those that it kept.
@@ -257,6 +260,7 @@ fn explain_parked_by_user(observed: &ObservedNode, state: &NodeState) -> PhaseEx
     if stranded.is_empty() {
         let message = match observed.placement.cause() {
             Some(ParkingCause::Cordon) => "its gateway traffic returns after it is uncordoned",
+            Some(ParkingCause::Stop) => "its gateway traffic returns after its daemons restart",
             _ => "its gateway traffic returns after it is unparked",
         };
         return PhaseExplanation::new(Reason::Parked, message).with_ports(stranded);

@@ -12,7 +12,7 @@ use ovn_chassis_api::lists::{format_count, truncate_text};
 use ovn_chassis_api::reason::Reason;
 use ovn_chassis_api::{
     DrainFailure, Lifecycle, MAX_LISTED_PORTS, MAX_STATUS_STRING_LENGTH, OVNChassisNode,
-    TransferSummary,
+    StopResponse, TransferSummary,
 };
 use ovn_chassis_ovn::northbound::priority::ORIGINAL_PRIORITY_KEY;
 use ovn_chassis_runtime::k8s::KubeError;
@@ -140,6 +140,11 @@ pub fn placement_events(observed: &ObservedNode) -> Vec<Event> {
             events.push(warning(Reason::MoveUndone.as_str(), &note));
         }
     }
+    if let Some(cause) = explain_early_stop(old.stop_response.as_ref(), new.stop_response.as_ref())
+    {
+        let note = format!("node {name} stops before all gateway ports have left: {cause}");
+        events.push(warning("StoppedWithPorts", &note));
+    }
     if let Some(summary) = new_transfer_summary(observed) {
         let note = format!("moving the gateway ports of node {name}: {summary}");
         events.push(match summary.failures.is_empty() {
@@ -148,6 +153,21 @@ pub fn placement_events(observed: &ObservedNode) -> Vec<Event> {
         });
     }
     events
+}
+
+/// Returns why ports stay on a node whose preStop hook has just stopped waiting, if any do.
+fn explain_early_stop<'a>(
+    old: Option<&'a StopResponse>,
+    new: Option<&'a StopResponse>,
+) -> Option<&'a str> {
+    match (old, new) {
+        (_, Some(response)) if response.allowed && new != old => response.message.as_deref(),
+        (Some(response), None) if !response.allowed => {
+            let unknown = "the preStop hook has ended early; see the log of the node's agent";
+            Some(response.message.as_deref().unwrap_or(unknown))
+        }
+        _ => None,
+    }
 }
 
 /// Returns the summary of a move that has just ended.

@@ -4,6 +4,7 @@
 //! [`placement::decide`] is the entry point for one node. It asks [`parking`] whether the node may
 //! host ports, [`plans`] and [`successors`] where they can go, [`port_move`] which priority changes
 //! are due, and [`gate`] whether they may be committed now. A [`budget`] limits the whole move.
+//! [`stop`] answers a preStop hook that waits for it.
 //!
 //! One move, from the drain's point of view. Each step is one iteration of the node reconciler,
 //! which calls [`placement::decide`], copies the result with `Facts::add_placement`, and asks
@@ -31,6 +32,7 @@ pub mod parking;
 pub mod placement;
 pub mod plans;
 pub mod port_move;
+pub mod stop;
 pub mod successors;
 pub mod transaction;
 pub mod transfers;

@@ -16,7 +16,7 @@ use ovn_chassis_runtime::ops::PolicyTimer;
 
 use super::cloud::AssessedNode;
 use super::successors::{Hosts, Outage};
-use crate::health::DaemonState;
+use crate::health::{DaemonState, StopKind};
 
 /// The shortest hold-down time. Unparking a gateway earlier drops more packets.
 const UNPARK_DELAY: PolicyTimer = PolicyTimer::new("UNPARK_DELAY", Duration::from_secs(15));
@@ -87,7 +87,7 @@ pub fn find_request(node: &AssessedNode) -> Option<ParkingCause> {
     } else if slot.is_some_and(|slot| slot.park) {
         Some(ParkingCause::Rollout)
     } else {
-        None
+        node.health.stop.map(|_| ParkingCause::Stop)
     }
 }
 
@@ -118,7 +118,11 @@ pub fn decide(
     let is_fit = node.health.works() && !findings.has_outage;
 
     let is_failing = findings.has_outage || (stored.is_failing() && !is_fit);
-    let hold_down = update_hold_down(stored.hold_down.as_ref(), is_failing, now);
+    let mut hold_down = stored.hold_down.clone();
+    if is_new_container_stop(node) {
+        hold_down = update_hold_down(hold_down.as_ref(), true, now);
+    }
+    let hold_down = update_hold_down(hold_down.as_ref(), is_failing, now);
 
     let cause = match find_request(node) {
         Some(cause @ (ParkingCause::Request | ParkingCause::Cordon)) => cause,
@@ -133,7 +137,8 @@ pub fn decide(
     // minimum is for a previous leader whose clock was ahead.
     let latest = now + hold_down_time(hold_down.as_ref());
     let stored_until = stored.parking.as_ref().and_then(|p| p.until.as_ref());
-    let until = is_fit.then(|| stored_until.map_or(latest, |until| until.0.min(latest)));
+    let stays_fit = is_fit && node.health.stop.is_none();
+    let until = stays_fit.then(|| stored_until.map_or(latest, |until| until.0.min(latest)));
 
     let parking = Parking {
         cause,
@@ -141,6 +146,11 @@ pub fn decide(
     };
     let is_over = cause == ParkingCause::HoldDown && parking.has_rested(now);
     ((!is_over).then_some(parking), hold_down)
+}
+
+/// A failing liveness probe stops the switch again and again, so each such stop counts as a failure.
+fn is_new_container_stop(node: &AssessedNode) -> bool {
+    node.health.stop == Some(StopKind::Container) && node.chassis_node.stop_response().is_none()
 }
 
 /// How long a node with this history must be fit before it is unparked.

@@ -20,6 +20,7 @@ use super::pace::{CLAIM_TIMEOUT, time_until};
 use super::parking::{self, Findings};
 use super::plans::{self, PlanError, Source};
 use super::port_move::{Departure, PortMove, PortStatus, Progress, Tracking};
+use super::stop;
 use super::successors::FailoverPlan;
 use super::transaction::{Direction, Transaction};
 use super::transfers::{self, Assignment, Transfers, Wait};
@@ -132,6 +133,7 @@ pub fn decide(
             move_budget: None,
             failed_successors: source.failures.clone(),
             last_transfer: None,
+            stop_response: None,
         },
         has_outage: findings.has_outage,
         assignments: Vec::from_iter(transfers::plan_withdrawal(cloud, &node.chassis_node)),
@@ -168,12 +170,13 @@ pub fn decide(
     }
     placement.status.last_transfer = state.transfers.summary.clone();
 
-    let Err(error) = result else {
+    placement.error = result.err().map(|error| error.to_string());
+    answer_stop_request(node, &mut placement, &state.port_move, now.monotonic);
+    if placement.error.is_none() {
         state.unplanned_since = None;
         return placement;
-    };
+    }
 
-    placement.error = Some(error.to_string());
     state.port_move.restart_timeouts();
     // A batch may be on its way. But the rollout that it holds up may be the cure for the error.
     let since = *state.unplanned_since.get_or_insert(now.monotonic);
@@ -181,6 +184,30 @@ pub fn decide(
     placement.status.port_move = time_left.and(stored.port_move);
     placement.requeue(time_left);
     placement
+}
+
+fn answer_stop_request(
+    node: &AssessedNode,
+    placement: &mut Placement,
+    port_move: &PortMove,
+    now: Instant,
+) {
+    let northd_outage = port_move.northd_outage(now);
+    let obstacle = match &placement.clearance {
+        Clearance::Blocked(obstacle) => Some(obstacle.as_str()),
+        _ => northd_outage.map(|_| "ovn-northd does not process the new priorities"),
+    };
+    // The return of another gateway also takes ports from this one, and then their last connections.
+    let has_transfers = !node.chassis_node.lifecycle().transfers.is_empty();
+    let current = stop::Move {
+        status: &placement.status,
+        plan: placement.departure.as_ref(),
+        ports: placement.progress.status,
+        is_transferring: placement.is_transferring || has_transfers,
+        obstacle,
+        error: placement.error.as_deref(),
+    };
+    placement.status.stop_response = stop::respond(node, &current);
 }
 
 /// Marks the latest heartbeat as missed once it is too old.

@@ -54,6 +54,8 @@ pub struct Source<'a, C> {
     /// The failed probes of the networks whose uplink is up.
     probe_failures: Vec<ProbeFailure>,
     keeps_rows: bool,
+    /// A preStop hook is about to stop its switch.
+    is_stopping: bool,
     /// It forwards, and has recovered from its latest failure.
     forwards: bool,
     /// A move has begun and is not complete.
@@ -85,6 +87,7 @@ impl<'a, C: Cloud> Source<'a, C> {
             failures: undo::current_failures(cloud, node),
             probe_failures,
             keeps_rows: chassis_node.keeps_rows(),
+            is_stopping: node.health.stop.is_some(),
             forwards: (node.health.forwards.is_yes() || node.health.is_new) && !is_failing,
             is_moving,
             is_at_rest,
@@ -134,6 +137,7 @@ impl<'a, C: Cloud> Source<'a, C> {
         let peers = self.read_peers(&view, is_parking);
         let cause = FailoverCause {
             is_parking,
+            is_stopping: self.is_stopping,
             may_undo: self.keeps_rows && self.outage.is_none() && self.forwards,
             outage: self.outage.clone(),
             unclaimed: match self.has_failed_return() {
@@ -207,6 +211,9 @@ impl<'a, C: Cloud> Source<'a, C> {
             peer.availability = availability(&node, has_lost_network, must_yield, self.now);
             peer.problem = node.health.problem().map(format);
             peer.is_in_hold_down = !has_lost_network && is_resting(&node, self.now);
+            if self.is_stopping {
+                adjust_for_stop(&node, peer);
+            }
 
             // Nor may they send a port back and forth between their failed successors.
             let placement = &node.chassis_node.lifecycle().placement;
@@ -310,6 +317,10 @@ fn availability(
         return Availability::Unknown;
     }
 
+    if health.stop.is_some() {
+        return Availability::Restarting;
+    }
+
     let spec = &node.chassis_node.spec;
     let placement = &node.chassis_node.lifecycle().placement;
     let is_losing_role = spec.gateway && spec.role < Role::Gateway;
@@ -335,6 +346,20 @@ fn availability(
         }
         phase if placement.parking.is_some() || !phase.is_steady() => Availability::Busy,
         _ => Availability::Available,
+    }
+}
+
+/// The ports of a stopping chassis cannot wait for long, and not for a peer that waits for them.
+fn adjust_for_stop(node: &AssessedNode, peer: &mut Peer) {
+    let chassis_node = &node.chassis_node;
+    let is_in_hold_down = chassis_node.parking_cause() == Some(ParkingCause::HoldDown);
+    let is_parking = chassis_node.phase() == NodePhase::MovingTraffic;
+
+    if node.health.stop.is_some() || !chassis_node.keeps_rows() {
+        peer.availability = Availability::Unhealthy;
+        peer.problem = Some(node.format_cause("it is being stopped or drained too"));
+    } else if peer.availability == Availability::Busy && (is_in_hold_down || is_parking) {
+        peer.availability = Availability::LastResort;
     }
 }
 

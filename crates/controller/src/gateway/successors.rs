@@ -18,7 +18,7 @@ pub enum Availability {
     #[default]
     Available,
     /// It is cordoned, parked or already drained, or is itself waiting for this chassis. It gets a
-    /// port only from a drain or a failover, and only if no other chassis can take it.
+    /// port only from a drain, a stop or a failover, and only if no other chassis can take it.
     LastResort,
     /// It is being drained or rolled out, or is about to be unparked. Ports wait until that has
     /// finished, unless they are cut off.
@@ -78,6 +78,8 @@ impl Outage {
 pub struct FailoverCause {
     /// The chassis keeps its rows, so ports without a good successor can stay.
     pub is_parking: bool,
+    /// Its switch is about to stop, so any successor that works is better than none.
+    pub is_stopping: bool,
     pub outage: Option<Outage>,
     /// The ports that it did not claim when they returned. They are cut off, as in an outage.
     pub unclaimed: BTreeSet<String>,
@@ -446,7 +448,9 @@ impl Planner<'_> {
             | Availability::Overdue => true,
             // Two parked chassis would pass a port back and forth forever. A port that is cut off
             // does not come back.
-            Availability::LastResort => is_urgent || !self.cause.is_parking,
+            Availability::LastResort => {
+                is_urgent || self.cause.is_stopping || !self.cause.is_parking
+            }
             Availability::Unknown => {
                 self.host_rows.contains(row) || self.is_worth_trying(candidate)
             }

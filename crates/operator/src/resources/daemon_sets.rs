@@ -229,8 +229,8 @@ impl PodBuilder<'_> {
             // label, which drains it first.
             "tolerations": [{ "operator": "Exists" }],
             "securityContext": { "seccompProfile": { "type": "RuntimeDefault" } },
-            // The preStop hooks time out well before this.
-            "terminationGracePeriodSeconds": 60,
+            // The preStop hooks wait up to 300 s for gateway ports, and 40 s for their daemon.
+            "terminationGracePeriodSeconds": 360,
             "serviceAccountName": service_account,
             "automountServiceAccountToken": false,
             "enableServiceLinks": false,

@@ -11,6 +11,7 @@ mod invariants;
 mod leader;
 mod rollouts;
 mod scenarios;
+mod stops;
 mod transfers;
 mod world;
 
@@ -36,6 +37,8 @@ enum Event {
     Fail(usize, Fault, i64),
     /// The node's pods are restarted without a rollout.
     Restart(usize),
+    /// The same, after the preStop hook has waited for the gateway's ports.
+    Stop(usize),
     /// From now on, the node's reports are this many seconds late.
     Lag(usize, i64),
     /// The upstream router answers no probe for this many seconds.
@@ -57,6 +60,7 @@ fn any_event() -> impl Strategy<Value = Event> {
         8 => (node(), select(&FAULTS[..]), duration()).prop_map(|(n, f, s)| Event::Fail(n, f, s)),
         6 => (gateway(), request).prop_map(|(node, request)| Event::Ask(node, request)),
         2 => (0..NODES).prop_map(Event::Restart),
+        2 => gateway().prop_map(Event::Stop),
         1 => (node(), 0..=world::MAX_LAG).prop_map(|(node, lag)| Event::Lag(node, lag)),
         1 => duration().prop_map(Event::RouterDown),
         1 => duration().prop_map(Event::Flood),
@@ -92,6 +96,7 @@ impl Simulation {
         match *event {
             Event::Fail(node, fault, seconds) => world.fail(node, fault, seconds),
             Event::Restart(node) => world.restart(node),
+            Event::Stop(node) => world.stop(node),
             Event::Lag(node, seconds) => world.machines[node].lag = seconds,
             Event::RouterDown(seconds) => world.router_up_at = world.second + seconds,
             Event::Flood(seconds) => world.flood_ends_at = world.second + seconds,

@@ -13,7 +13,7 @@ use ovn_chassis_api::conditions::{ConditionSpec, node as types, set_condition};
 use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::names::{PARK_ANNOTATION, PARK_FORCED};
 use ovn_chassis_api::{
-    OVNChassis, OVNChassisNode, ProbeState, ProbeStatus, UnreachablePeer, UpdateStep,
+    OVNChassis, OVNChassisNode, ProbeState, ProbeStatus, StopRequest, UnreachablePeer, UpdateStep,
 };
 use ovn_chassis_controller::fixtures::{pod, time};
 use ovn_chassis_runtime::k8s::pods::{PodView, Unready};
@@ -32,6 +32,7 @@ pub const FOREIGN_CHASSIS: &str = "odd";
 /// The most seconds by which a report is late.
 pub const MAX_LAG: i64 = 3;
 const RESTART_SECONDS: i64 = 6;
+const MOVE_TIMEOUT_SECONDS: i64 = 300;
 const HEARTBEAT_SECONDS: i64 = 10;
 /// How long Kubernetes takes to mark the pods of a dead node as not ready.
 const NODE_MONITOR_SECONDS: i64 = 40;
@@ -125,6 +126,8 @@ pub struct Machine {
     pub faults: BTreeMap<Fault, (i64, i64)>,
     /// The second in which the current restart of its daemons began.
     pub restarting_since: Option<i64>,
+    /// The second in which the preStop hook that is running began.
+    stopping_since: Option<i64>,
     /// The second in which a fault last began or ended.
     pub changed_at: i64,
     /// The last second in which its agent could not report.
@@ -173,6 +176,7 @@ impl Machine {
         let mut machine = Self {
             faults: BTreeMap::new(),
             restarting_since: None,
+            stopping_since: None,
             changed_at: -100,
             silent_at: -100,
             stuck_at: -100,
@@ -280,6 +284,7 @@ impl Machine {
             self.cut_at = second;
         }
 
+        self.run_hook(second);
         if let Some(age) = self.age_of(Fault::Power, second) {
             self.restarting_since = None;
             return age == NODE_MONITOR_SECONDS && self.set_pod_ready(false, second);
@@ -299,6 +304,21 @@ impl Machine {
                 self.set_pod_ready(true, second)
             }
             _ => false,
+        }
+    }
+
+    /// Restarts the daemons once the preStop hook has nothing left to wait for.
+    fn run_hook(&mut self, second: i64) {
+        let Some(since) = self.stopping_since else {
+            return;
+        };
+        let mut response = self.chassis_node.stop_response().into_iter();
+        let is_allowed = response.any(|response| response.id == since && response.allowed);
+        let has_failed = !self.can_report() || self.restarting_since.is_some();
+        if is_allowed || has_failed || second >= since + MOVE_TIMEOUT_SECONDS {
+            self.stopping_since = None;
+            self.restarting_since.get_or_insert(second);
+            self.touch(second);
         }
     }
 
@@ -415,8 +435,12 @@ impl Machine {
             state,
         });
         let reporter = self.pods[0].uid.clone();
+        let stop_request = self
+            .stopping_since
+            .map(|id| StopRequest { id, generation: 1 });
 
         let status = self.status();
+        status.stop_request = stop_request;
         status.failed_networks = failed_networks;
         status.probes = Vec::from_iter(probe);
         status.reported_by = Some(reporter);
@@ -571,6 +595,12 @@ impl World {
     pub fn restart(&mut self, node: usize) {
         let machine = &mut self.machines[node];
         machine.restarting_since.get_or_insert(self.second);
+        machine.touch(self.second);
+    }
+
+    pub fn stop(&mut self, node: usize) {
+        let machine = &mut self.machines[node];
+        machine.stopping_since.get_or_insert(self.second);
         machine.touch(self.second);
     }
 

@@ -389,7 +389,7 @@ fn container_failure(container: &ContainerStatus) -> Option<String> {
         "ContainerCreating" | "PodInitializing" => return None,
         "ErrImagePull" | "ImagePullBackOff" => {
             return Some(format!(
-                "the image {} cannot be pulled (see spec.image): {reason}{details}",
+                "the image {} cannot be pulled: {reason}{details}",
                 container.image
             ));
         }

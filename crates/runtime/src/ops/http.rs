@@ -37,6 +37,11 @@ impl Health {
         self.not_ready.lock().insert(component, reason.to_owned());
     }
 
+    /// Whether all components are ready.
+    pub fn is_ready(&self) -> bool {
+        self.not_ready.lock().is_empty()
+    }
+
     /// Returns one line for each component that is not ready.
     fn failures(&self) -> Vec<String> {
         self.not_ready

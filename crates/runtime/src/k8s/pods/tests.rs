@@ -158,8 +158,8 @@ fn describes_start_failures() {
         [
             "container ovs-vswitchd is in CrashLoopBackOff, last terminated with exit code 1: \
              the image cannot run ovs-vswitchd",
-            "the image example/none:1 cannot be pulled (see spec.image): ImagePullBackOff",
-            "the image example/none:1 cannot be pulled (see spec.image): ErrImagePull",
+            "the image example/none:1 cannot be pulled: ImagePullBackOff",
+            "the image example/none:1 cannot be pulled: ErrImagePull",
             "Unschedulable: Too many pods.",
             "container ovs-vswitchd is in CreateContainerConfigError: x",
             "OutOfcpu: Pod was rejected",

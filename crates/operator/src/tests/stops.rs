@@ -1,0 +1,140 @@
+//! Fixed histories in which the kubelet stops a gateway, and its preStop hook waits for the ports.
+
+use std::sync::Arc;
+
+use ovn_chassis_api::{NodePhase, ParkingCause, StopResponse};
+use rstest::rstest;
+use serde_json::{from_value, json};
+
+use super::connections::enable;
+use super::world::{Fault, Request};
+use super::{Event, Simulation};
+
+const PORTS: usize = 10;
+
+/// Node 0 hosts all ports, and node 1 is their only other gateway.
+fn two_gateways() -> Simulation {
+    let mut simulation = Simulation::with_ports(&[&[0, 1][..]; PORTS]);
+    enable(&mut simulation.world);
+    simulation.wait(5);
+    simulation
+}
+
+impl Simulation {
+    /// Starts the node's hook, and runs until the stop is allowed. That must take at most `seconds`.
+    #[track_caller]
+    fn stop(&mut self, node: usize, seconds: i64) -> StopResponse {
+        self.apply(&Event::Stop(node));
+        for _ in 0..seconds {
+            self.wait(1);
+            let response = self.world.machines[node].chassis_node.stop_response();
+            if let Some(response) = response.filter(|response| response.allowed) {
+                return response.clone();
+            }
+        }
+        panic!("the hook still waits:\n{}", self.world.history.join("\n"));
+    }
+
+    /// Returns the seconds until the node is in `phase`.
+    fn wait_for_phase(&mut self, node: usize, phase: NodePhase) -> usize {
+        let seconds = (0..600).position(|_| {
+            self.wait(1);
+            self.phase(node) == phase
+        });
+        seconds.expect("the phase is not reached")
+    }
+}
+
+#[rstest]
+#[case::healthy_successor(None)]
+#[case::parked_successor(Some(Event::Ask(1, Request::Park)))]
+#[case::cordoned_successor(Some(Event::Ask(1, Request::Cordon)))]
+#[case::restarting_successor(Some(Event::Restart(1)))]
+#[case::drain(Some(Event::Ask(0, Request::RemoveLabel)))]
+#[case::rollout(Some(Event::Rollout))]
+fn ports_leave_before_the_stop(#[case] event: Option<Event>) {
+    let mut simulation = two_gateways();
+    event.inspect(|event| simulation.apply(event));
+
+    assert_eq!(simulation.stop(0, 120).message, None);
+    assert_eq!(simulation.count_ports(1), PORTS);
+    assert_eq!(
+        simulation.connections.oldest_missing(&simulation.world),
+        None
+    );
+    simulation.run(&[]).unwrap();
+}
+
+#[test]
+fn gateway_without_ports_stops_at_once() {
+    assert_eq!(two_gateways().stop(1, 1).message, None);
+}
+
+#[rstest]
+#[case::no_successor(Event::Fail(1, Fault::Uplink, 600), 2, "without a healthy gateway")]
+#[case::both_stop(Event::Stop(1), 1, "n01: it is being stopped")]
+#[case::blocked(Event::Fail(9, Fault::Paused, 600), 2, "ovn-match-northd-version")]
+#[case::not_claimed(Event::Fail(1, Fault::NoClaims, 600), 40, "did not claim")]
+fn hook_does_not_wait_in_vain(#[case] event: Event, #[case] seconds: i64, #[case] cause: &str) {
+    let mut simulation = two_gateways();
+    simulation.apply(&event);
+
+    let message = simulation.stop(0, seconds).message.unwrap();
+    assert!(message.contains(cause), "{message}");
+    simulation.run(&[]).unwrap();
+}
+
+#[rstest]
+fn drain_that_cannot_finish_does_not_delay_the_stop(
+    #[values(Fault::Uplink, Fault::NoClaims)] fault: Fault,
+) {
+    let mut simulation = two_gateways();
+    let policy = from_value(json!({"lastGateway": "Hold"})).unwrap();
+    Arc::make_mut(&mut simulation.world.chassis).spec.drain = policy;
+    simulation.apply(&Event::Ask(0, Request::RemoveLabel));
+    simulation.wait(1);
+    simulation.apply(&Event::Fail(1, fault, 600));
+
+    assert!(simulation.stop(0, 40).message.unwrap().contains("n01"));
+}
+
+#[test]
+fn gateway_in_its_hold_down_is_a_successor() {
+    let mut simulation = two_gateways();
+    for _ in 0..5 {
+        simulation.apply(&Event::Fail(1, Fault::Uplink, 4));
+        simulation.wait(15);
+    }
+
+    assert_eq!(simulation.stop(0, 60).message, None);
+    assert_eq!(simulation.count_ports(1), PORTS);
+    let cause = simulation.world.machines[1].chassis_node.parking_cause();
+    assert_eq!(cause, Some(ParkingCause::HoldDown));
+}
+
+/// As in a rollout, the second gateway stops during the restart, hold-down or return of the first.
+#[test]
+fn gateways_stop_one_after_the_other() {
+    for delay in (3..45).step_by(3) {
+        let mut simulation = two_gateways();
+        simulation.stop(0, 60);
+        simulation.wait(delay);
+
+        assert_eq!(simulation.stop(1, 90).message, None, "after {delay} s");
+        assert_eq!(simulation.count_ports(0), PORTS, "after {delay} s");
+        let missing = simulation.connections.oldest_missing(&simulation.world);
+        assert_eq!(missing, None, "after {delay} s");
+    }
+}
+
+#[test]
+fn node_that_keeps_stopping_stays_parked_for_longer() {
+    let mut simulation = two_gateways();
+    let [first, second, third] = [(); 3].map(|()| {
+        simulation.stop(0, 60);
+        let seconds = simulation.wait_for_phase(0, NodePhase::Returning);
+        simulation.wait_for_phase(0, NodePhase::Active);
+        seconds
+    });
+    assert_eq!([second - first, third - second], [15, 30]);
+}

@@ -1,0 +1,74 @@
+//! The files through which the preStop hook of `ovs-vswitchd` asks the agent to have the node's
+//! gateway ports moved. Each holds one JSON value, or `null`.
+
+use ovn_chassis_api::{StopRequest, StopResponse};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::daemon::Daemon;
+use super::lock::{StateDir, read_state, replace_state};
+
+const GATEWAY_FILE: &str = "has-gateway-rows";
+const REQUEST_FILE: &str = "stop-request";
+const RESPONSE_FILE: &str = "stop-response";
+const WARNING_FILE: &str = "stop-warning";
+
+impl StateDir {
+    /// Whether the node may host gateway ports. `None` if no agent has said so since the boot.
+    pub(crate) fn read_has_gateway_rows(&self) -> Option<bool> {
+        self.read_json(GATEWAY_FILE)
+    }
+
+    pub(crate) fn write_has_gateway_rows(&self, has_rows: bool) {
+        self.write_json(GATEWAY_FILE, Some(has_rows));
+    }
+
+    /// Reads the request of the hook that is running. A hook that was killed has none.
+    pub(crate) fn read_stop_request(&self) -> Option<StopRequest> {
+        let request = self.read_json(REQUEST_FILE)?;
+        let is_running = self.is_hook_running(Daemon::OvsVswitchd).ok()?;
+        is_running.then_some(request)
+    }
+
+    pub(crate) fn write_stop_request(&self, request: Option<StopRequest>) {
+        self.write_json(REQUEST_FILE, request);
+    }
+
+    /// Reads the latest response, which may be for an earlier request.
+    pub(crate) fn read_stop_response(&self) -> Option<StopResponse> {
+        self.read_json(RESPONSE_FILE)
+    }
+
+    pub(crate) fn write_stop_response(&self, response: Option<StopResponse>) {
+        self.write_json(RESPONSE_FILE, response);
+    }
+
+    /// Reads why gateway ports stayed on the node at the latest stop, if any did.
+    pub(crate) fn read_stop_warning(&self) -> Option<String> {
+        self.read_json(WARNING_FILE)
+    }
+
+    pub(crate) fn write_stop_warning(&self, warning: Option<String>) {
+        self.write_json(WARNING_FILE, warning);
+    }
+
+    fn read_json<T: DeserializeOwned>(&self, name: &str) -> Option<T> {
+        let text = read_state(&self.file(name)).ok()?;
+        serde_json::from_str(&text).ok()
+    }
+
+    /// Writes only a changed value, because each write wakes the agent. An error is only logged:
+    /// the hook then gets no response, and stops the daemon after its timeout.
+    fn write_json<T>(&self, name: &str, value: Option<T>)
+    where
+        T: Serialize + DeserializeOwned + PartialEq,
+    {
+        if self.read_json(name) == value {
+            return;
+        }
+        let text = serde_json::json!(value).to_string();
+        if let Err(error) = replace_state(&self.file(name), &text) {
+            tracing::warn!("{error}");
+        }
+    }
+}

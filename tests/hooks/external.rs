@@ -1,0 +1,160 @@
+//! The hooks with `--external`, around commands of the user's own. No agent runs.
+
+use std::process::Command;
+
+use nix::sys::signal::Signal;
+use rstest::rstest;
+use test_support::timers::Timer;
+
+use super::node::{Container, Node, OVSDB, VSWITCHD, find_process, kill_process, run, wait_until};
+use super::warm_restart::flag;
+
+const DATABASE: &str = "ovsdb-server $OVS_DBDIR/conf.db --remote=punix:db.sock --pidfile";
+const SWITCH: &str = "ovs-vswitchd --pidfile --enable-dummy=system --disable-system";
+const IS_SET: &str = "\"true\"";
+
+/// Starts `ovsdb-server` as PID 1, with the database of a node that has run before.
+fn start_database(node: &Node) -> Container {
+    let script = format!("ovsdb-tool create $OVS_DBDIR/conf.db; exec {DATABASE}");
+    let database = node.pod("theirs").run_as_pid_1(&script);
+    node.configure("unix:/nonexistent");
+    node.vsctl("--no-wait add-br br-int -- add-br br-ex");
+    database
+}
+
+fn start_switch(node: &Node, script: &str, timers: &[Timer]) -> Container {
+    let script = script.replace("SWITCH", SWITCH);
+    let container = node.pod("theirs").start_external(VSWITCHD, &script, timers);
+    node.wait_for_bridges();
+    container
+}
+
+#[track_caller]
+fn pre_stop(node: &Node, daemon: &str) {
+    let mut hook = node
+        .pod("theirs")
+        .spawn_pre_stop_with(daemon, &["--external"]);
+    assert_eq!(hook.exit_code(), 0, "{}", hook.log());
+    wait_until("the daemon has exited", || !node.pid_file(daemon).exists());
+}
+
+fn ofctl(node: &Node, arguments: &[&str]) -> String {
+    let mut command = Command::new("ovs-ofctl");
+    run(command.env("OVS_RUNDIR", node.path("ovs")).args(arguments))
+}
+
+#[rstest]
+#[case::exec("exec SWITCH")]
+#[case::background("SWITCH & wait")]
+#[case::detached("SWITCH --detach --monitor; sleep 600")]
+fn restarts_warm_and_leaves_the_settings_alone(#[case] script: &str) {
+    let node = Node::new();
+    let _database = start_database(&node);
+    node.vsctl("--no-wait set open . external_ids:ovn-ofctrl-wait-before-clear=8000");
+    let before = node.database();
+    let mut old = start_switch(&node, script, &[]);
+    assert_eq!(flag(&node), IS_SET);
+    ofctl(&node, &["add-flow", "br-ex", "priority=77,actions=drop"]);
+
+    pre_stop(&node, VSWITCHD);
+    pre_stop(&node, VSWITCHD);
+    assert_eq!(old.terminate(), 0);
+    assert_eq!(
+        node.database(),
+        before,
+        "the next pod may not have our hooks"
+    );
+
+    let new = start_switch(&node, script, &[]);
+    new.wait_for_log("bridge br-ex: restored");
+    assert!(ofctl(&node, &["dump-flows", "br-ex"]).contains("priority=77"));
+    assert_eq!(flag(&node), IS_SET);
+}
+
+#[test]
+fn flag_is_removed_without_an_agent() {
+    let node = Node::new();
+    let _database = start_database(&node);
+    // A reboot in the middle of a warm restart leaves this behind.
+    node.vsctl("--no-wait set open . other_config:flow-restore-wait=true");
+
+    let container = start_switch(&node, "exec SWITCH", &[Timer::new("WATCHDOG_TIMEOUT", 500)]);
+    container.wait_for_end_of_restart();
+    assert_eq!(flag(&node), "");
+}
+
+#[test]
+fn flag_is_removed_after_a_crash() {
+    let node = Node::new();
+    let _database = start_database(&node);
+    let mut container = start_switch(&node, "exec SWITCH", &[]);
+
+    kill_process(node.pid(VSWITCHD));
+    assert_eq!(container.exit_code(), 137);
+    assert_eq!(flag(&node), "");
+
+    let mut container = node.pod("theirs").start_external(VSWITCHD, "exit 7", &[]);
+    assert_eq!(container.exit_code(), 7);
+    assert_eq!(flag(&node), "");
+}
+
+#[test]
+fn hook_of_the_database_removes_the_flag_of_a_killed_container() {
+    let node = Node::new();
+    let mut database = start_database(&node);
+    let mut container = start_switch(&node, "exec SWITCH", &[]);
+    container.signal(Signal::SIGKILL);
+    container.exit_code();
+    kill_process(node.pid(VSWITCHD));
+    assert_eq!(flag(&node), IS_SET);
+
+    pre_stop(&node, OVSDB);
+    assert_eq!(database.exit_code(), 0);
+    let _database = node.pod("next").run_as_pid_1(DATABASE);
+    node.configure("unix:/nonexistent");
+    assert_eq!(flag(&node), "");
+}
+
+#[test]
+fn script_gets_sigterm_only_after_the_daemon_has_exited() {
+    let node = Node::new();
+    let _database = start_database(&node);
+    let trap = "trap 'ovs-appctl exit --cleanup || echo too late' TERM";
+    let mut container = start_switch(&node, &format!("{trap}; SWITCH & sleep 600"), &[]);
+
+    assert_eq!(container.terminate(), 0);
+    container.assert_logged("too late");
+}
+
+#[test]
+fn runs_and_stops_without_the_state_directory() {
+    let node = Node::new();
+    std::fs::remove_dir(node.path("run")).unwrap();
+    let _database = start_database(&node);
+    let container = start_switch(&node, "exec SWITCH", &[]);
+    container.wait_for_log("mount the host's /run/ovn-chassis");
+    assert_eq!(flag(&node), "");
+
+    pre_stop(&node, VSWITCHD);
+    container.assert_logged("gateway ports may have stayed");
+}
+
+/// The kernel kills all processes of a container when its PID 1 exits.
+#[rstest]
+#[case::daemon_is_pid_1("exec DATABASE")]
+#[case::shell_is_pid_1("DATABASE & wait")]
+fn exit_of_the_daemon_does_not_kill_its_hook(#[case] script: &str) {
+    let node = Node::new();
+    let pod = node.pod("theirs");
+    run(Command::new("ovsdb-tool")
+        .arg("create")
+        .arg(node.path("etc/conf.db")));
+
+    for _ in 0..10 {
+        let mut container = pod.run_as_pid_1(&script.replace("DATABASE", DATABASE));
+        node.configure("unix:/nonexistent");
+        let pid = find_process(&container, OVSDB).unwrap();
+        pod.pre_stop_beside(pid, OVSDB).assert(0, "");
+        assert_eq!(container.exit_code(), 0);
+    }
+}

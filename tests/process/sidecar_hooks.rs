@@ -1,0 +1,178 @@
+//! A gateway's preStop hooks and readiness, with real daemons, the agent and the controller.
+
+use std::process::Command;
+
+use rstest::rstest;
+use test_support::daemon::{Daemon, run};
+use test_support::kube_api::POD;
+use test_support::timers::Timer;
+use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT};
+use test_support::{logs, poll_until, poll_until_true};
+
+use crate::gateways::{bind_port, has_gateway_flag, wait_for_message};
+use crate::make_before_break::wait_lowered;
+use crate::sidecar::{Cloud, ID, NODE};
+
+/// A gateway that the test stands in for.
+const OTHER: &str = "other";
+const SHORT_RESPONSE_TIMEOUT: Timer = Timer::new("RESPONSE_TIMEOUT", 3000);
+
+impl Cloud {
+    /// The node hosts the port `lr0-p0`, which has these gateways.
+    fn with_port(gateways: &[(&str, u32)]) -> Self {
+        let mut cloud = Self::without_northd();
+        cloud.install("chassis");
+        cloud.start_agent();
+
+        let world = &cloud.world;
+        world.wait_gateway(NODE);
+        world.wait_condition("Ready", "True", "AllReady");
+        // Without BFD sessions, it would release the port.
+        world
+            .node(NODE)
+            .call_ovn_controller(&["debug/pause"])
+            .unwrap();
+        world.central.seed_chassis(&[OTHER]);
+        world.seed_gateway_ports("lr0", 1, gateways);
+        bind_port(world, "lr0-p0", ID);
+        wait_for_message(world, NODE, &["gatewayPorts"]);
+        let file = world.node(NODE).run_dir.join("has-gateway-rows");
+        poll_until_true("the agent to see the rows", DEFAULT_TIMEOUT, || {
+            std::fs::read_to_string(&file).is_ok_and(|text| text == "true")
+        });
+        cloud
+    }
+
+    fn with_successor() -> Self {
+        Self::with_port(&[(ID, 9), (OTHER, 6)])
+    }
+
+    /// Waits until the hook and the switch have exited cleanly. Returns the log of the switch.
+    #[track_caller]
+    fn wait_for_stop(&mut self, mut hook: Daemon) -> String {
+        assert!(hook.wait(DEFAULT_TIMEOUT).success(), "{}", hook.log());
+        assert!(self.vswitchd.wait(DEFAULT_TIMEOUT).success());
+        self.vswitchd.log()
+    }
+
+    #[track_caller]
+    fn wait_for_readiness(&self, expected: &str) {
+        let agent = self.world.node(NODE).agent.as_ref().unwrap();
+        let mut arguments = agent.command.arguments.iter();
+        arguments.find(|argument| *argument == "--metrics-addr");
+        let url = format!("http://{}/readyz", arguments.next().unwrap());
+
+        poll_until(expected, DEFAULT_TIMEOUT, || {
+            let mut curl = Command::new("curl");
+            let text = run(curl.args(["-sw", "%{http_code}", &url]), DEFAULT_TIMEOUT);
+            let text = text.unwrap_or_default();
+            text.ends_with(expected).then_some(()).ok_or(text)
+        });
+    }
+}
+
+#[rstest]
+#[case::pod_is_deleted(true)]
+#[case::chassis_label_is_removed(false)]
+fn daemons_run_until_the_port_has_left(#[case] keeps_label: bool) {
+    let mut cloud = Cloud::with_successor();
+    let world = &cloud.world;
+    world.label(NODE, &[(CHASSIS_LABEL, keeps_label.then_some("true"))]);
+    let path = POD.path(&world.namespace, "chassis-a");
+    world
+        .control_plane
+        .kubectl(&["delete", "--raw", &path])
+        .unwrap();
+    let mut controller_hook = cloud.pre_stop("ovn-controller").start();
+    let mut hook = cloud.pre_stop("ovs-vswitchd").start();
+
+    wait_lowered(world, ID);
+    poll_until_true("the hook to ask again", DEFAULT_TIMEOUT, || {
+        let status = &world.chassis_node(NODE).unwrap()["status"];
+        status["lifecycle"]["stopResponse"]["observedGeneration"].as_i64() > Some(1)
+    });
+    logs::wait_for_next_run("waiting for the hook", || controller_hook.log());
+    hook.assert_running();
+    bind_port(world, "lr0-p0", OTHER);
+
+    let log = cloud.wait_for_stop(hook);
+    assert!(!log.contains("may have stayed"), "{log}");
+    assert!(controller_hook.wait(DEFAULT_TIMEOUT).success());
+    let world = &cloud.world;
+    assert_eq!(has_gateway_flag(world, NODE), keeps_label);
+    let lifecycle = &world.chassis_node(NODE).unwrap()["status"]["lifecycle"];
+    assert!(lifecycle["holdDown"].is_null(), "a deletion is no failure");
+}
+
+#[test]
+fn last_gateway_stops_and_names_its_port() {
+    let mut cloud = Cloud::with_port(&[(ID, 9)]);
+    let log = cloud.wait_for_stop(cloud.pre_stop("ovs-vswitchd").start());
+
+    let cause = "without any gateway: lr0-p0";
+    assert!(log.contains(cause), "{log}");
+    wait_for_message(&cloud.world, NODE, &["stops before", cause]);
+}
+
+#[rstest]
+#[case::agent("the agent does not answer", |cloud: &mut Cloud| {
+    cloud.world.node_mut(NODE).agent = None;
+})]
+#[case::controller("the controller does not answer", |cloud: &mut Cloud| {
+    cloud.world.controllers.clear();
+})]
+#[case::ovn_controller("ovn-controller is not running", |cloud: &mut Cloud| {
+    cloud.world.node_mut(NODE).ovn_controller = None;
+})]
+fn stops_without(#[case] cause: &str, #[case] remove: fn(&mut Cloud)) {
+    let mut cloud = Cloud::with_successor();
+    remove(&mut cloud);
+    let hook = cloud.pre_stop("ovs-vswitchd");
+    let log = cloud.wait_for_stop(hook.timers(&[SHORT_RESPONSE_TIMEOUT]).start());
+    assert!(log.contains(cause), "{log}");
+
+    cloud.start_agent();
+    let agent = cloud.world.node(NODE).agent.as_ref().unwrap();
+    poll_until_true("the agent to log it", DEFAULT_TIMEOUT, || {
+        agent.log().contains(cause)
+    });
+}
+
+#[test]
+fn stops_if_the_controller_dies_during_the_move() {
+    let mut cloud = Cloud::with_successor();
+    let hook = cloud.pre_stop("ovs-vswitchd");
+    let hook = hook.timers(&[SHORT_RESPONSE_TIMEOUT]).start();
+    wait_lowered(&cloud.world, ID);
+    cloud.world.controllers.clear();
+
+    let log = cloud.wait_for_stop(hook);
+    assert!(log.contains("the controller does not answer"), "{log}");
+}
+
+#[test]
+fn stops_at_the_move_timeout() {
+    let mut cloud = Cloud::with_successor();
+    let hook = cloud.pre_stop("ovs-vswitchd").arg("--move-timeout=1");
+    let log = cloud.wait_for_stop(hook.start());
+    assert!(log.contains("--move-timeout has expired"), "{log}");
+}
+
+#[test]
+fn pod_becomes_ready_once_and_stays_ready() {
+    let mut cloud = Cloud::new();
+    cloud.install("chassis");
+    cloud.start_agent();
+    cloud.wait_for_readiness("200");
+
+    let remote = "external_ids:ovn-remote=\"tcp:127.0.0.1:1\"";
+    cloud.world.node(NODE).vsctl(&["set", "open", ".", remote]);
+    cloud.wait_node_condition("ControllerReady", &["False"]);
+    cloud.wait_for_readiness("200");
+    cloud.start_agent();
+    cloud.wait_for_readiness("200");
+
+    let next_pod = cloud.world.agent_command(&cloud.pod).arg("--external");
+    cloud.world.node_mut(NODE).agent = Some(next_pod.env("POD_UID", "next").start());
+    cloud.wait_for_readiness("not connected to the Southbound database\n503");
+}
