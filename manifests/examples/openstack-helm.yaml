@@ -12,8 +12,8 @@ spec:
     northbound: tcp:ovn-ovsdb-nb-0.ovn-ovsdb-nb.openstack.svc.cluster.local:6641
     southbound: tcp:ovn-ovsdb-sb-0.ovn-ovsdb-sb.openstack.svc.cluster.local:6642
   # The node labels, zone and bridge mapping are the defaults of the ovn chart.
-  # `ovn-chassis drain` removes these labels, which also terminates the pods of other DaemonSets
-  # that select them.
+  # `ovn-chassis drain` removes these labels, and needs a confirmation if unrelated workloads
+  # select them too.
   nodeSelector:
     openvswitch: enabled
   gateway:

@@ -15,6 +15,7 @@ use super::output::{CommandError, print_line};
 use super::plan::{self, Step, describe_disruptions, fails_over_to, plan_drain};
 use super::progress::Goal;
 use super::runner::{Runner, print_progress};
+use super::shared_labels::SharedLabels;
 use super::target::NodeArgs;
 use super::view::NodeView;
 
@@ -30,12 +31,16 @@ pub struct DrainArgs {
     /// Remove only the gateway role. The node remains a chassis.
     #[arg(long)]
     pub gateway_only: bool,
-    /// Only print what would be moved or disconnected. Exits with status 0 in both cases.
+    /// Only print what would be moved, disconnected or stopped. Exits with status 0 in each case.
     #[arg(long)]
     pub dry_run: bool,
     /// Continue even if gateway ports, virtual machines or internal ports are disconnected.
     #[arg(long)]
     pub force: bool,
+    /// Remove the labels even if other workloads on the node select them, or if that cannot be
+    /// checked. Skips no other check, and --force does not imply it.
+    #[arg(long)]
+    pub allow_shared_labels: bool,
     /// Number of nodes to drain at the same time.
     #[arg(long, default_value_t = 1, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..))]
@@ -102,16 +107,22 @@ impl GatewayDrains {
 pub async fn run(args: DrainArgs) -> Result<()> {
     let (runner, views) = Runner::connect(&args.nodes).await?;
     // Validate every node before changing the first.
-    for view in &views {
-        let steps = plan_drain(view, &args.label, args.gateway_only)?;
-        if args.dry_run {
-            print_dry_run(view, &views, &steps, args.gateway_only);
-        }
-    }
+    let shared = fetch_shared_labels(&runner, &views, &args).await?;
     if args.dry_run {
+        for view in &views {
+            let steps = plan_drain(view, &args.label, args.gateway_only)?;
+            print_dry_run(view, &views, &steps, &shared, args.gateway_only);
+        }
         return Ok(());
     }
+
+    if !args.allow_shared_labels {
+        shared.check()?;
+    }
     check_disruptions(&views, &args)?;
+    if let Some(summary) = shared.summarize() {
+        print_line(&format!("Warning: {summary}"));
+    }
 
     let drains = RefCell::new(GatewayDrains::new(&views));
     runner
@@ -121,7 +132,26 @@ pub async fn run(args: DrainArgs) -> Result<()> {
         .await
 }
 
-fn print_dry_run(view: &NodeView, all: &[NodeView], steps: &[Step], gateway_only: bool) {
+async fn fetch_shared_labels(
+    runner: &Runner,
+    views: &[NodeView],
+    args: &DrainArgs,
+) -> Result<SharedLabels> {
+    let mut removals = Vec::new();
+    for view in views {
+        let steps = plan_drain(view, &args.label, args.gateway_only)?;
+        removals.push((view, plan::removed_labels(&steps)));
+    }
+    Ok(SharedLabels::fetch(&runner.cluster, removals).await)
+}
+
+fn print_dry_run(
+    view: &NodeView,
+    all: &[NodeView],
+    steps: &[Step],
+    shared: &SharedLabels,
+    gateway_only: bool,
+) {
     let mut details = Vec::new();
     if let Err(error) = check_can_finish(view, gateway_only) {
         details.push(format!("would need --force: {error}"));
@@ -135,6 +165,7 @@ fn print_dry_run(view: &NodeView, all: &[NodeView], steps: &[Step], gateway_only
     if !gateway_only && plan::has_unknown_workloads(view) {
         details.push("may disconnect virtual machines: the agent has not reported a count".into());
     }
+    details.extend(shared.describe(&view.name));
 
     let name = &view.name;
     if steps.is_empty() || details.is_empty() {
@@ -193,6 +224,13 @@ async fn drain_node(
     drains: &RefCell<GatewayDrains>,
     name: String,
 ) -> Result<()> {
+    // Pods may have arrived while earlier nodes were drained. This comes first, because a parallel
+    // drain must not get to run between `affects` and `start`.
+    if !args.allow_shared_labels {
+        let view = runner.cluster.fetch_view(&name).await?;
+        fetch_shared_labels(runner, &[view], args).await?.check()?;
+    }
+
     let mut view = runner.cluster.fetch_view(&name).await?;
     let has_gateway_role = view.role() == Role::Gateway;
 

@@ -1,12 +1,14 @@
 //! The subcommands and their flags.
 
 mod drain;
+mod kubelet_labels;
 mod output;
 mod park;
 mod plan;
 mod ports;
 mod progress;
 mod runner;
+mod shared_labels;
 mod status;
 mod support_bundle;
 mod target;
@@ -40,10 +42,10 @@ pub enum Command {
     /// For one node at a time: removes the gateway label, waits until the databases confirm that
     /// the gateway is evacuated, removes the chassis label, and waits until the chassis is deleted
     /// from the Southbound database. Changes nothing if gateway ports or virtual machines would be
-    /// disconnected.
+    /// disconnected, or if other workloads on the node select one of these labels.
     ///
     /// Exit status, also of `undrain`, `park` and `unpark`: 0 success, 1 failure, 2 usage error,
-    /// 3 rejected because something would be disconnected, 124 timed out, 130 interrupted.
+    /// 3 rejected because something would be disconnected or stopped, 124 timed out, 130 interrupted.
     Drain(drain::DrainArgs),
     /// Restore the roles that `drain` removed, and wait until the nodes are ready.
     Undrain(undrain::UndrainArgs),

@@ -44,7 +44,7 @@ pub enum CommandError {
     /// The flags do not fit the OVNChassis.
     #[error("{0}")]
     Usage(String),
-    /// Something would be disconnected.
+    /// Something would be disconnected or stopped.
     #[error("{0}")]
     Rejected(String),
     #[error("node/{node}: timed out after {}s", timeout.as_secs())]

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use anyhow::ensure;
 use kube::ResourceExt;
-use ovn_chassis_api::GatewayPorts;
 use ovn_chassis_api::conditions::chassis::VERSIONS_COMPATIBLE;
 use ovn_chassis_api::lists::{format_count, format_name_list};
 use ovn_chassis_api::names::{
@@ -12,8 +11,10 @@ use ovn_chassis_api::names::{
     DRAINED_LABELS_ANNOTATION, FORCE_DRAIN_ANNOTATION, OWNER_LABEL,
 };
 use ovn_chassis_api::reason::NodeReason;
+use ovn_chassis_api::{GatewayPorts, Role};
 use serde_json::{Value, json};
 
+use super::kubelet_labels::is_kubelet_label;
 use super::output::CommandError;
 use super::progress::Goal;
 use super::view::{Labels, NodeView};
@@ -30,8 +31,9 @@ pub struct Step {
 ///
 /// # Errors
 ///
-/// Returns [`CommandError::Usage`] if it is unclear which labels to remove. All labels are chosen
-/// up front, so that this cannot happen halfway through a drain.
+/// Returns [`CommandError::Usage`] if it is unclear which labels to remove, or if it would take a
+/// label of the kubelet. All labels are chosen up front, so that this cannot happen halfway through
+/// a drain.
 pub fn plan_drain(
     view: &NodeView,
     requested: &[String],
@@ -62,6 +64,11 @@ pub fn plan_drain(
             known.join(", ")
         )));
     }
+    if let Some(label) = requested.iter().find(|label| is_kubelet_label(label)) {
+        return Err(CommandError::Usage(format!(
+            "cannot use --label {label}: a drain never removes a label that the kubelet sets"
+        )));
+    }
 
     // Removing a label that both selectors contain would remove both roles at once.
     let gateway_key = choose_key(
@@ -75,7 +82,9 @@ pub fn plan_drain(
         let cause = if gateway_selector.is_empty() {
             "has no spec.gateway"
         } else {
-            "selects gateways by its chassis labels"
+            "selects gateways only by its chassis labels, or by labels that the kubelet sets. Add \
+             a label of your own to the gateways and then to spec.gateway.nodeSelector, or use \
+             ovn-chassis park"
         };
         return Err(CommandError::Usage(format!(
             "cannot use --gateway-only: OVNChassis {owner} {cause}"
@@ -88,11 +97,30 @@ pub fn plan_drain(
         let goal = Goal::Evacuated;
         steps.push(Step { goal, labels });
     }
+    if gateway_only {
+        return Ok(steps);
+    }
 
     let chassis_key = choose_key(view, "chassis", chassis_selector, &no_labels, requested)?;
+    let is_selected = view
+        .node
+        .iter()
+        .any(|node| selectors.role(node) != Role::None);
+    if is_selected && chassis_key.is_none() {
+        let keys: Vec<_> = chassis_selector.keys().cloned().collect();
+        return Err(CommandError::Usage(format!(
+            "OVNChassis {} selects its nodes only by labels that the kubelet sets ({}), which a \
+             drain never removes. Add a label of your own to the nodes and then to \
+             spec.nodeSelector. To move only the gateway ports, use --gateway-only or \
+             ovn-chassis park",
+            view.owner(),
+            keys.join(", ")
+        )));
+    }
+
     let mut labels = labels_to_remove(view, chassis_selector, chassis_key);
     let is_chassis = !labels.is_empty() || view.is_member();
-    if is_chassis && !gateway_only {
+    if is_chassis {
         if loses_both_roles_at_once(view) {
             labels.extend(steps.drain(..).flat_map(|step| step.labels));
         }
@@ -100,6 +128,19 @@ pub fn plan_drain(
         steps.push(Step { goal, labels });
     }
     Ok(steps)
+}
+
+/// Returns the labels that the node loses because of these steps, in order. The controller removes
+/// the owner label once the chassis label is gone.
+pub fn removed_labels(steps: &[Step]) -> Vec<String> {
+    let mut labels = Vec::new();
+    for step in steps {
+        labels.extend_from_slice(&step.labels);
+        if step.goal == Goal::Gone && !step.labels.is_empty() {
+            labels.push(OWNER_LABEL.to_owned());
+        }
+    }
+    labels
 }
 
 /// Whether the agent may be unable to clear the gateway flag. The controller waits for the agent of
@@ -113,7 +154,8 @@ fn gateway_selector(view: &NodeView) -> Option<&Labels> {
     Some(&gateway.node_selector)
 }
 
-/// Chooses the key of `selector` whose removal ends `role`. Keys in `excluded` do not qualify.
+/// Chooses the key of `selector` whose removal ends `role`. Keys in `excluded` and those of the
+/// kubelet do not qualify.
 fn choose_key<'a>(
     view: &NodeView,
     role: &str,
@@ -123,14 +165,14 @@ fn choose_key<'a>(
 ) -> Result<Option<&'a String>, CommandError> {
     let mut candidates: Vec<_> = selector
         .keys()
-        .filter(|key| !excluded.contains_key(*key))
+        .filter(|key| !excluded.contains_key(*key) && !is_kubelet_label(key))
         .collect();
     if candidates.iter().any(|key| requested.contains(key)) {
         candidates.retain(|key| requested.contains(key));
     }
 
     if candidates.len() > 1 {
-        let keys: Vec<_> = selector.keys().cloned().collect();
+        let keys: Vec<_> = candidates.into_iter().cloned().collect();
         return Err(CommandError::Usage(format!(
             "the {role} selector of OVNChassis {} has several labels ({}): specify which one to \
              remove with --label",
@@ -478,6 +520,39 @@ mod tests {
         let selector = &mut view.chassis.spec.node_selector;
         selector.insert("zone".into(), "1".into());
         assert_usage_error(plan_drain(&view, &[], false), "--label");
+    }
+
+    #[test]
+    fn never_removes_a_chassis_label_of_the_kubelet() {
+        let os = "kubernetes.io/os";
+        let mut view = NodeView::labeled(&["n", "g", os]);
+        let selector = &mut view.chassis.spec.node_selector;
+        selector.insert(os.into(), "true".into());
+
+        let steps = [step(Goal::Evacuated, &["g"]), step(Goal::Gone, &["n"])];
+        assert_eq!(plan_drain(&view, &[], false).unwrap(), steps);
+        assert_usage_error(plan_drain(&view, &[os.into()], false), "the kubelet sets");
+
+        view.chassis.spec.node_selector.remove("n");
+        assert_usage_error(plan_drain(&view, &[], false), "Add a label of your own");
+        assert_eq!(plan_drain(&view, &[], true).unwrap(), steps[..1]);
+
+        // The command can still wait for the drain of a deleted Node.
+        view.node = None;
+        let steps = plan_drain(&view.with_status(json!({})), &[], false).unwrap();
+        assert_eq!(steps, [step(Goal::Gone, &[])]);
+    }
+
+    #[test]
+    fn never_removes_a_gateway_label_of_the_kubelet() {
+        let zone = "topology.kubernetes.io/zone";
+        let mut view = NodeView::labeled(&["n", zone]);
+        let gateway = view.chassis.spec.gateway.as_mut().unwrap();
+        gateway.node_selector = [(zone.to_owned(), "true".to_owned())].into();
+
+        let steps = plan_drain(&view, &[], false).unwrap();
+        assert_eq!(steps, [step(Goal::Gone, &["n"])]);
+        assert_usage_error(plan_drain(&view, &[], true), "Add a label of your own");
     }
 
     #[test]

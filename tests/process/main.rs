@@ -57,6 +57,7 @@ mod rollout_failures;
 mod rollout_order;
 mod scale;
 mod service_names;
+mod shared_labels;
 mod sidecar;
 mod sidecar_hooks;
 mod system_id;

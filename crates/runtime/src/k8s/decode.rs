@@ -52,6 +52,7 @@ const POD_FIELDS: &[&str] = &[
     "spec.containers",
     "spec.imagePullSecrets",
     "spec.nodeName",
+    "spec.nodeSelector",
     "spec.schedulingGates",
     "status.conditions",
     "status.containerStatuses",
