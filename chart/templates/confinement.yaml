@@ -19,6 +19,10 @@ spec:
       apiVersions: [v1]
       operations: [CREATE, UPDATE, DELETE]
       resources: [jobs, jobs/status]
+    - apiGroups: [policy]
+      apiVersions: [v1]
+      operations: [CREATE, UPDATE, DELETE]
+      resources: [poddisruptionbudgets]
     - apiGroups: [ovn.openstack.c5c3.io]
       apiVersions: ["*"]
       operations: [UPDATE]
@@ -42,6 +46,11 @@ spec:
       request.operation != 'CREATE' ? [] :
       variables.kind == 'Pod' ? [variables.new.spec] :
       variables.kind == 'Job' ? [variables.new.spec.template.spec] : []
+  - name: isDrainBlocker
+    expression: >-
+      variables.kind in ['Pod', 'PodDisruptionBudget'] && request.namespace == '{{ .Release.Namespace }}' &&
+      variables.versions.all(version, version.metadata.name.startsWith('gateway-ports-') &&
+      version.metadata.?labels[?'app.kubernetes.io/name'].orValue('') == 'ovn-chassis-drain-blocker')
   validations:
   - expression: >-
       variables.podSpecs.all(pod,
@@ -60,7 +69,8 @@ spec:
     message: the controller's pods must run without privileges
   - expression: >-
       variables.podSpecs.all(pod, pod.containers.all(c,
-      has(c.command) && size(c.command) == 4 && c.command[0] == 'ovn-chassis' && c.command[1] == 'echo' &&
+      has(c.command) && size(c.command) == 4 && c.command[0] == 'ovn-chassis' &&
+      c.command[1] == (variables.isDrainBlocker ? 'pause' : 'echo') &&
       !has(c.env) && !has(c.envFrom) && !has(c.ports) && !has(c.lifecycle) &&
       !has(c.startupProbe) && !has(c.readinessProbe) && !has(c.livenessProbe)))
     reason: Forbidden
@@ -73,17 +83,25 @@ spec:
     message: the controller's pods may not bypass the scheduler or be critical
   # The template of a Job is exempt, because it never runs. A drain thus goes on during an upgrade.
   - expression: >-
-      variables.kind != 'Pod' ||
+      variables.kind != 'Pod' || request.operation == 'DELETE' ||
       variables.new.spec.containers.all(c, c.image == '{{ include "ovn-chassis.image" . }}')
     reason: Forbidden
     message: the controller's pods must have the controller's image
   # A kubelet may read every Secret that one of its pods names, whatever its type.
   - expression: >-
-      variables.kind != 'Pod' ||
+      variables.kind != 'Pod' || request.operation == 'DELETE' ||
       variables.new.spec.?imagePullSecrets.orValue([]).all(secret,
       secret.name in [{{ range .Values.imagePullSecrets }}{{ .name | toJson }}, {{ end }}''])
     reason: Forbidden
     message: the controller's pods may name only the Secrets in the chart's imagePullSecrets
+  - expression: variables.kind != 'Pod' || request.operation == 'CREATE' || variables.isDrainBlocker
+    reason: Forbidden
+    message: the controller may delete only the pods of its drain blockers
+  - expression: >-
+      variables.kind != 'PodDisruptionBudget' || (variables.isDrainBlocker && variables.versions.all(budget,
+      budget.spec.?selector.?matchLabels[?'app.kubernetes.io/name'].orValue('') == 'ovn-chassis-drain-blocker'))
+    reason: Forbidden
+    message: the controller may write only the PodDisruptionBudgets of its drain blockers
   - expression: >-
       variables.kind != 'Job' ||
       variables.versions.all(job, job.spec.?managedBy.orValue('') == 'ovn.openstack.c5c3.io/ovn-chassis')

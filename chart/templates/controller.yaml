@@ -28,7 +28,9 @@ spec:
       {{- with .Values.priorityClassName }}
       priorityClassName: {{ quote . }}
       {{- end }}
-      terminationGracePeriodSeconds: 30
+      # The last replica finishes the moves that `kubectl drain` waits for. Any other exits at once.
+      # There is no PodDisruptionBudget, which would block the drain of a single node forever.
+      terminationGracePeriodSeconds: 300
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets: {{- toYaml . | nindent 6 }}
       {{- end }}
@@ -106,18 +108,6 @@ spec:
           readOnlyRootFilesystem: true
           capabilities: {drop: [ALL]}
         terminationMessagePolicy: FallbackToLogsOnError
----
-# Keeps one replica available while a control plane node is drained.
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: ovn-chassis-controller
-  namespace: {{ .Release.Namespace }}
-  labels: {app.kubernetes.io/name: ovn-chassis, app.kubernetes.io/component: controller}
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels: {app.kubernetes.io/name: ovn-chassis, app.kubernetes.io/component: controller}
 {{- if .Values.networkPolicy.enabled }}
 ---
 # Allows ingress only for probes and metrics. Egress is unrestricted, because users choose the

@@ -52,7 +52,7 @@ rules:
 - apiGroups: [batch]
   resources: [jobs/finalizers]
   verbs: [update]
-# Track the pods of the daemons, and create the pod that logs why a Job failed.
+# Track the pods of the daemons, and create drain blockers and the pod that logs why a Job failed.
 - apiGroups: [""]
   resources: [pods]
   verbs: [get, list, watch, create]
@@ -217,6 +217,36 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels: {app.kubernetes.io/name: ovn-chassis, app.kubernetes.io/component: controller}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: ovn-chassis-leader}
+subjects:
+- {kind: ServiceAccount, name: ovn-chassis-controller, namespace: {{ .Release.Namespace }}}
+---
+# Manage the pods and PodDisruptionBudgets that make `kubectl drain` wait for gateway ports.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: ovn-chassis-drain-blockers
+  namespace: {{ .Release.Namespace }}
+  labels: {app.kubernetes.io/name: ovn-chassis, app.kubernetes.io/component: controller}
+rules:
+- apiGroups: [policy]
+  resources: [poddisruptionbudgets]
+  verbs: [list, watch, create, delete]
+- apiGroups: [""]
+  resources: [pods]
+  verbs: [delete]
+# The Deployment owns them, so that they are deleted with it.
+- apiGroups: [apps]
+  resources: [deployments]
+  resourceNames: [ovn-chassis-controller]
+  verbs: [get]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: ovn-chassis-drain-blockers
+  namespace: {{ .Release.Namespace }}
+  labels: {app.kubernetes.io/name: ovn-chassis, app.kubernetes.io/component: controller}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: ovn-chassis-drain-blockers}
 subjects:
 - {kind: ServiceAccount, name: ovn-chassis-controller, namespace: {{ .Release.Namespace }}}
 ---

@@ -15,18 +15,6 @@ spec:
   - ports:
     - {port: http, protocol: TCP}
 ---
-# Keeps one replica available while a control plane node is drained.
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: ovn-chassis-controller
-  namespace: ovn-chassis-system
-  labels: {app.kubernetes.io/name: ovn-chassis, app.kubernetes.io/component: controller}
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels: {app.kubernetes.io/name: ovn-chassis, app.kubernetes.io/component: controller}
----
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -52,7 +40,9 @@ spec:
       automountServiceAccountToken: true
       enableServiceLinks: false
       priorityClassName: "system-cluster-critical"
-      terminationGracePeriodSeconds: 30
+      # The last replica finishes the moves that `kubectl drain` waits for. Any other exits at once.
+      # There is no PodDisruptionBudget, which would block the drain of a single node forever.
+      terminationGracePeriodSeconds: 300
       tolerations:
       - effect: NoSchedule
         key: node-role.kubernetes.io/control-plane

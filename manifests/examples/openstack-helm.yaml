@@ -42,5 +42,7 @@ spec:
       application: ovn
       component: ovn-controller
   drain:
+    # `kubectl drain` moves the gateway ports off the node, and waits for them.
+    onCordon: MoveGateways
     # Keeps NAT connections alive when gateway ports move. Allow TCP 9479 between the gateways.
     transferConnections: true

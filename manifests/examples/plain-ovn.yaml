@@ -33,7 +33,7 @@ spec:
   # ovs:
   #   databaseDirectory: /etc/openvswitch
   drain:
-    # `kubectl drain` also moves gateway traffic off the node.
+    # `kubectl drain` moves the gateway ports off the node, and waits for them.
     onCordon: MoveGateways
     # Keeps NAT connections alive when gateway ports move. Allow TCP 9479 between the gateways.
     transferConnections: true

@@ -29,5 +29,7 @@ spec:
   # central's certificate (see docs/security.md).
   # nodeClientSecretName: ovn-node-client
   drain:
+    # `kubectl drain` moves the gateway ports off the node, and waits for them.
+    onCordon: MoveGateways
     # Keeps NAT connections alive when gateway ports move. Allow TCP 9479 between the gateways.
     transferConnections: true

@@ -23,6 +23,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 use ovn_chassis_api::versions::BUILD_VERSION;
 use ovn_chassis_controller::{ControllerArgs, NewOperator};
 use ovn_chassis_operator::{Operator, OperatorArgs};
+use ovn_chassis_runtime::ops::Shutdown;
 
 pub use output::{exit_code, printable};
 
@@ -99,6 +100,12 @@ pub enum Command {
         #[arg(required = true, value_name = "TEXT")]
         text: Vec<String>,
     },
+    /// Print a message and wait for SIGTERM. The pod that blocks `kubectl drain` runs this.
+    #[command(hide = true)]
+    Pause {
+        /// The message.
+        text: String,
+    },
 }
 
 /// Runs a subcommand. Use [`exit_code`] to map an error to the exit status.
@@ -122,6 +129,7 @@ pub fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Status(args) => block_on(status::run(args))?,
         Command::SupportBundle(args) => block_on(support_bundle::run(args))?,
         Command::Completion { shell } => write_stdout(&completion_script(shell))?,
+        Command::Pause { text } => pause(&text)?,
         Command::Crd => write_stdout(crd_yaml()?.as_bytes())?,
         Command::Echo { text } => write_stdout(format!("{}\n", text.join(" ")).as_bytes())?,
     }
@@ -132,6 +140,14 @@ fn run_controller(controller: ControllerArgs, operator: OperatorArgs) -> anyhow:
     let is_enabled = !operator.no_operator;
     let operator: NewOperator = Box::new(|ctx| Box::new(Operator::new(operator, ctx)));
     ovn_chassis_controller::run(controller, is_enabled.then_some(operator))
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn pause(text: &str) -> anyhow::Result<()> {
+    let shutdown = Shutdown::on_signals().context("cannot listen for signals")?;
+    write_stdout(format!("{text}\n").as_bytes())?;
+    shutdown.requested().await;
+    Ok(())
 }
 
 fn block_on(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {

@@ -14,7 +14,15 @@ use strum::VariantNames;
 use crate::{assert_golden, ovn_chassis, read, strings};
 
 /// The subcommands that the top-level `--help` does not list.
-const HIDDEN_SUBCOMMANDS: [&str; 6] = ["agent", "controller", "hook", "install", "crd", "echo"];
+const HIDDEN_SUBCOMMANDS: [&str; 7] = [
+    "agent",
+    "controller",
+    "hook",
+    "install",
+    "crd",
+    "echo",
+    "pause",
+];
 
 /// Fields with Kubernetes types, whose subfields the Kubernetes API reference documents.
 const KUBERNETES_FIELDS: [&str; 3] = ["resources", "tolerations", "conditions"];

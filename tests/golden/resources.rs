@@ -1,11 +1,12 @@
 //! Snapshots of the objects that the controller renders for the sample OVNChassis.
 
 use insta::assert_snapshot;
+use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::batch::v1::Job;
 use ovn_chassis_api::ids::NodeName;
 use ovn_chassis_api::names::JobKind;
 use ovn_chassis_api::{OVNChassis, OVNChassisNode, OVNChassisNodeSpec, Role};
-use ovn_chassis_controller::resources::{ControllerImage, config_map, jobs, node};
+use ovn_chassis_controller::resources::{ControllerImage, config_map, drain_blocker, jobs, node};
 use ovn_chassis_operator::resources::{RenderContext, daemon_sets, rbac};
 use serde::Serialize;
 
@@ -92,6 +93,18 @@ fn failure_log_pod() {
     job.metadata.uid = Some("00000000-0000-4000-8000-000000000002".to_owned());
     let pod = jobs::failure_log_pod(&job, &sample_image(), "Northbound database unreachable");
     assert_snapshot!(to_yaml(&pod));
+}
+
+#[test]
+fn drain_blocker() {
+    let mut controller = Deployment::default();
+    controller.metadata.name = Some("ovn-chassis-controller".to_owned());
+    controller.metadata.namespace = Some("ovn-chassis-system".to_owned());
+    controller.metadata.uid = Some("00000000-0000-4000-8000-000000000003".to_owned());
+    let mut budget = drain_blocker::disruption_budget(&controller, NODE_NAME);
+    budget.metadata.uid = Some("00000000-0000-4000-8000-000000000004".to_owned());
+    let pod = drain_blocker::pod(&budget, &sample_image(), NODE_NAME);
+    assert_snapshot!(to_yaml(&budget) + &to_yaml(&pod));
 }
 
 #[test]

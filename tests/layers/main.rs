@@ -34,6 +34,7 @@ const CONTROLLER_ORDER: &[&str] = &[
     "metrics",
     "triggers",
     "watches",
+    "drain_blocker",
     "fixtures",
 ];
 

@@ -2,12 +2,12 @@
 
 use ovn_chassis_api::OVNChassis;
 use ovn_chassis_api::names::JobKind;
-use ovn_chassis_controller::resources::{ControllerImage, jobs};
+use ovn_chassis_controller::resources::{ControllerImage, drain_blocker, jobs};
 use serde_json::{Value, json};
 use test_support::control_plane::ControlPlane;
 use test_support::kube_api::{
-    CONFIG_MAP, DAEMON_SET, JOB, Kind, KubeApi, NODE, OVN_CHASSIS, POD, ROLE_BINDING, RequestError,
-    SECRET, SERVICE_ACCOUNT,
+    CONFIG_MAP, DAEMON_SET, DEPLOYMENT, DISRUPTION_BUDGET, JOB, Kind, KubeApi, NODE, OVN_CHASSIS,
+    POD, ROLE_BINDING, RequestError, SECRET, SERVICE_ACCOUNT,
 };
 use test_support::poll_until_true;
 use test_support::world::{DEFAULT_TIMEOUT, SYSTEM_NAMESPACE, World};
@@ -21,13 +21,17 @@ pub const MINIMAL_VALUES: [&str; 2] = [
     "--set=image.repository=registry.example/ovn-chassis,image.tag=test",
 ];
 
+fn own_image() -> ControllerImage {
+    ControllerImage {
+        reference: "registry.example/ovn-chassis:test".to_owned(),
+        ..ControllerImage::default()
+    }
+}
+
 /// Returns the Job and the log pod that the controller would create.
 fn own_workloads(chassis: Value) -> (Value, Value) {
     let chassis: OVNChassis = serde_json::from_value(chassis).unwrap();
-    let image = ControllerImage {
-        reference: "registry.example/ovn-chassis:test".to_owned(),
-        ..ControllerImage::default()
-    };
+    let image = own_image();
     let mut job = jobs::job(&chassis, &image, 300, JobKind::Evacuate, &"a".into());
     let manifest = json!(job);
     job.metadata.uid = Some("00000000-0000-4000-8000-000000000001".to_owned());
@@ -189,4 +193,47 @@ fn minimal_token_cannot_reach_the_nodes() {
     create(POD, pod).unwrap();
     let label = json!({"metadata": {"labels": {"ovn.openstack.c5c3.io/chassis-owner": "c"}}});
     merge(NODE, "a", label).unwrap();
+
+    check_drain_blockers(admin, &controller);
+}
+
+/// The controller may create and delete drain blockers, but nothing that resembles them.
+fn check_drain_blockers(admin: &KubeApi, controller: &KubeApi) {
+    let account = json!({"metadata": {"name": "default"}});
+    admin.create(SERVICE_ACCOUNT, SYSTEM_NAMESPACE, account);
+    let create = |kind: Kind, object: Value| controller.try_create(kind, SYSTEM_NAMESPACE, object);
+    let delete = |kind: Kind, name: &str| controller.try_delete(kind, SYSTEM_NAMESPACE, name);
+
+    let longest_node = format!("{}.{}", "a".repeat(100), "b".repeat(152));
+    let owner = controller.get(DEPLOYMENT, SYSTEM_NAMESPACE, "ovn-chassis-controller");
+    let owner = serde_json::from_value(owner.unwrap()).unwrap();
+    let budget = json!(drain_blocker::disruption_budget(&owner, &longest_node));
+    let stored = create(DISRUPTION_BUDGET, budget.clone()).unwrap();
+    let stored = serde_json::from_value(stored).unwrap();
+    let pod = json!(drain_blocker::pod(&stored, &own_image(), &longest_node));
+    create(POD, pod.clone()).unwrap();
+
+    for (field, value) in escalations() {
+        let changed = with_field(&pod, &format!("/spec{field}"), value);
+        assert_forbidden(field, create(POD, changed));
+    }
+    for selector in [json!({}), json!({"matchLabels": {"app": "database"}})] {
+        let changed = with_field(&budget, "/spec/selector", selector);
+        assert_forbidden("selector", create(DISRUPTION_BUDGET, changed));
+    }
+
+    for (kind, object) in [(POD, pod), (DISRUPTION_BUDGET, budget)] {
+        let elsewhere = with_field(&object, "/metadata/namespace", json!(NAMESPACE));
+        assert_forbidden(
+            "namespace",
+            controller.try_create(kind, NAMESPACE, elsewhere),
+        );
+
+        let foreign = with_field(&object, "/metadata", json!({"name": "foreign"}));
+        assert_forbidden("name", create(kind, foreign.clone()));
+        admin.create(kind, SYSTEM_NAMESPACE, foreign);
+        assert_forbidden("deletion", delete(kind, "foreign"));
+
+        delete(kind, &drain_blocker::name(&longest_node)).unwrap();
+    }
 }

@@ -38,6 +38,7 @@ mod harness;
 mod history;
 mod host_options;
 mod hostile_objects;
+mod kubectl_drain;
 mod maintenance;
 mod make_before_break;
 mod misconfiguration;

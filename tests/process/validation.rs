@@ -598,10 +598,9 @@ fn sample_is_accepted_and_defaulted() {
         .kube
         .create(OVN_CHASSIS, &world.namespace, sample.clone());
 
-    // The sample sets one field of `drain`, so the others get their defaults.
+    // The sample sets two fields of `drain`, so the others get their defaults.
     let drain = &mut sample["spec"]["drain"];
     drain["lastGateway"] = json!("Proceed");
-    drain["onCordon"] = json!("Ignore");
     drain["onFailure"] = json!("MoveGateways");
 
     let spec = &created["spec"];

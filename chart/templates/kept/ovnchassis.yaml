@@ -444,7 +444,8 @@ spec:
                     default: Proceed
                     description: |-
                       What to do if a drain would leave ports without a gateway. `Proceed` reports the ports and
-                      continues. `Hold` stops before anything is removed. Defaults to `Proceed`.
+                      continues. `Hold` stops before anything is removed, and with `onCordon: MoveGateways` also
+                      blocks `kubectl drain`. Defaults to `Proceed`.
                     enum:
                     - Proceed
                     - Hold
@@ -454,7 +455,8 @@ spec:
                     description: |-
                       What to do when a gateway is cordoned (`kubectl cordon`, `kubectl drain`). `MoveGateways`
                       moves its traffic to other gateways until the node is uncordoned and healthy, and keeps its
-                      gateway rows and registration. `Ignore` does nothing. Defaults to `Ignore`.
+                      gateway rows and registration. `kubectl drain` waits until the traffic has moved. `Ignore`
+                      does nothing. Defaults to `Ignore`.
                     enum:
                     - Ignore
                     - MoveGateways

@@ -49,7 +49,7 @@ pub const PARK_FORCED: &str = "force";
 pub const FORCE_DRAIN_ANNOTATION: &str = "ovn.openstack.c5c3.io/force-drain";
 /// Node annotation with the labels that `ovn-chassis drain` removed, as JSON, for `undrain`.
 pub const DRAINED_LABELS_ANNOTATION: &str = "ovn.openstack.c5c3.io/drained-labels";
-/// Job annotation with the full node name. The Job's name contains only its hash.
+/// Annotation with the full node name, on a Job or a drain blocker.
 pub const NODE_ANNOTATION: &str = "ovn.openstack.c5c3.io/node";
 /// Blocks the deletion of an OVNChassis or OVNChassisNode until cleanup has finished.
 pub const FINALIZER: &str = "ovn.openstack.c5c3.io/ovn-chassis";
@@ -60,7 +60,7 @@ pub const AGENT_FIELD_MANAGER: &str = "ovn-chassis-agent";
 /// Field manager of the controller's server-side applies.
 pub const CONTROLLER_FIELD_MANAGER: &str = "ovn-chassis-controller";
 
-/// `app.kubernetes.io/name` of everything we create.
+/// `app.kubernetes.io/name` of everything we create, except for the drain blockers.
 pub const APP_NAME: &str = "ovn-chassis";
 pub const NAME_LABEL: &str = "app.kubernetes.io/name";
 pub const INSTANCE_LABEL: &str = "app.kubernetes.io/instance";

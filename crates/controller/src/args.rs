@@ -11,7 +11,7 @@ use ovn_chassis_runtime::ops::LogFormat;
 /// Run the controller.
 #[derive(Clone, Debug, Args)]
 pub struct ControllerArgs {
-    /// Namespace of the leader election Lease.
+    /// Namespace of the controller's Deployment, its Lease and the drain blockers.
     #[arg(long, env = "POD_NAMESPACE", default_value = "ovn-chassis-system")]
     pub lease_namespace: String,
     /// Name of the leader election Lease.

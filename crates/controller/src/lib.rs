@@ -29,6 +29,7 @@ pub mod context;
 mod databases;
 mod debounce;
 pub mod drain;
+mod drain_blocker;
 mod external;
 #[cfg(any(test, feature = "fixtures"))]
 pub mod fixtures;
@@ -45,7 +46,7 @@ pub mod status;
 pub mod triggers;
 pub mod watches;
 
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow};
@@ -60,6 +61,7 @@ use tokio::task::JoinSet;
 
 pub use args::ControllerArgs;
 use context::Context;
+use drain_blocker::DrainBlockers;
 pub use metrics::ControllerMetrics;
 use provisioner::Provisioner;
 use provisioners::Provisioners;
@@ -92,9 +94,16 @@ async fn run_until_shutdown(
     let mut tasks = JoinSet::new();
     let claim = Claim::default();
     let lease = args.lease();
+    let blockers = OnceLock::<Arc<DrainBlockers>>::new();
+    let may_exit = async {
+        shutdown.requested().await;
+        if let Some(blockers) = blockers.get() {
+            blockers.prepare_exit().await;
+        }
+    };
     let result = tokio::select! {
-        result = serve(args, operator, &lease, &claim, &mut tasks) => result,
-        () = shutdown.requested() => Ok(()),
+        result = serve(args, operator, &lease, &claim, &blockers, &mut tasks) => result,
+        () = may_exit => Ok(()),
     };
     let result = result.inspect_err(|error| {
         ops::telemetry::write_termination_log(&format_error_chain(error.as_ref()))
@@ -114,6 +123,7 @@ async fn serve(
     operator: Option<NewOperator>,
     lease: &LeaseSettings,
     claim: &Claim,
+    blockers: &OnceLock<Arc<DrainBlockers>>,
     tasks: &mut JoinSet<anyhow::Error>,
 ) -> anyhow::Result<()> {
     let health = Health::default();
@@ -134,6 +144,9 @@ async fn serve(
     let scraped = (ctx.clone(), provisioners.clone());
     registry.on_scrape(move || metrics.set_gauges(&scraped.0, &scraped.1));
 
+    let blockers =
+        blockers.get_or_init(|| DrainBlockers::new(ctx.clone(), provisioners.clone()).into());
+    tasks.spawn(blockers.clone().run(client.clone()).map_into());
     tasks.spawn(publisher.map_into());
     tasks.spawn(watches::run(client, ctx.clone(), provisioners.clone()).map_into());
     tasks.spawn(reconcile_as_leader(ctx.clone(), provisioners));

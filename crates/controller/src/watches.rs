@@ -29,6 +29,14 @@ pub fn managed_objects() -> Config {
     Config::default().labels(&format!("{MANAGED_BY_LABEL}={MANAGED_BY}"))
 }
 
+/// Selects the pods that match a label selector, except for mirror pods.
+pub fn selected_pods(selector: &str) -> Config {
+    Config::default()
+        .labels(selector)
+        .fields(pods::NO_MIRROR_PODS)
+        .page_size(PODS_PER_PAGE)
+}
+
 /// Runs all watches.
 pub async fn run(client: Client, ctx: Arc<Context>, provisioners: Arc<Provisioners>) -> Infallible {
     let all = Config::default();
@@ -117,10 +125,7 @@ async fn watch_pods(
     selector: String,
 ) -> Infallible {
     let cache = Arc::new(triggers::pod_cache(ctx, chassis.clone()));
-    let config = Config::default()
-        .labels(&selector)
-        .fields(pods::NO_MIRROR_PODS)
-        .page_size(PODS_PER_PAGE);
+    let config = selected_pods(&selector);
     let mut watches = Watches::new(client.clone());
     watches.add_in(&chassis.namespace, &cache, &config, Wait);
 

@@ -212,10 +212,15 @@ impl Daemon {
         }
     }
 
+    /// Sends `SIGTERM`.
+    pub fn request_termination(&self) {
+        kill(self.running_pid(), Signal::SIGTERM).expect("failed to send SIGTERM");
+    }
+
     /// Sends `SIGTERM` and waits for the process to exit. Panics after `timeout`.
     #[track_caller]
     pub fn terminate(&mut self, timeout: Duration) -> ExitStatus {
-        kill(self.running_pid(), Signal::SIGTERM).expect("failed to send SIGTERM");
+        self.request_termination();
         self.wait(timeout)
     }
 

@@ -49,6 +49,9 @@ pub const ROLE_BINDING: Kind = Kind::namespaced(
 );
 pub const JOB: Kind = Kind::namespaced("batch/v1", "Job", "jobs");
 pub const DAEMON_SET: Kind = Kind::namespaced("apps/v1", "DaemonSet", "daemonsets");
+pub const DEPLOYMENT: Kind = Kind::namespaced("apps/v1", "Deployment", "deployments");
+pub const DISRUPTION_BUDGET: Kind =
+    Kind::namespaced("policy/v1", "PodDisruptionBudget", "poddisruptionbudgets");
 pub const LEASE: Kind = Kind::namespaced("coordination.k8s.io/v1", "Lease", "leases");
 pub const OVN_CHASSIS: Kind = Kind::namespaced(OVN_API, "OVNChassis", "ovnchassis");
 pub const OVN_CHASSIS_NODE: Kind = Kind::namespaced(OVN_API, "OVNChassisNode", "ovnchassisnodes");

@@ -43,6 +43,9 @@ pub const HEARTBEATS: [Timer; 2] = [
     Timer::new("HEARTBEAT_TIMEOUT", 5000),
 ];
 
+/// Not among [`SHORT_TIMERS`], because the last replica usually has to finish its moves.
+pub const LAST_REPLICA_TIMEOUT: Timer = Timer::new("LAST_REPLICA_TIMEOUT", 500);
+
 /// The timers of a new [`World`](crate::world::World).
 pub const SHORT_TIMERS: [Timer; 14] = [
     // The controller

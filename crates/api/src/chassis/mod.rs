@@ -544,12 +544,14 @@ impl OVNChassisSpec {
 #[serde(rename_all = "camelCase")]
 pub struct DrainPolicy {
     /// What to do if a drain would leave ports without a gateway. `Proceed` reports the ports and
-    /// continues. `Hold` stops before anything is removed. Defaults to `Proceed`.
+    /// continues. `Hold` stops before anything is removed, and with `onCordon: MoveGateways` also
+    /// blocks `kubectl drain`. Defaults to `Proceed`.
     #[serde(default)]
     pub last_gateway: LastGateway,
     /// What to do when a gateway is cordoned (`kubectl cordon`, `kubectl drain`). `MoveGateways`
     /// moves its traffic to other gateways until the node is uncordoned and healthy, and keeps its
-    /// gateway rows and registration. `Ignore` does nothing. Defaults to `Ignore`.
+    /// gateway rows and registration. `kubectl drain` waits until the traffic has moved. `Ignore`
+    /// does nothing. Defaults to `Ignore`.
     #[serde(default)]
     pub on_cordon: OnCordon,
     /// What to do when a gateway stops forwarding, for example because it has lost an uplink.

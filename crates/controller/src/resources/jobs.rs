@@ -14,7 +14,7 @@ use ovn_chassis_api::names::{
 };
 use serde_json::{Value, json};
 
-use super::{ControllerImage, labels, manifest, metadata};
+use super::{ControllerImage, labels, manifest, metadata, unprivileged_container};
 
 /// Builds the Job of the given kind for a node.
 pub fn job(
@@ -88,8 +88,6 @@ pub fn failure_log_pod(job: &Job, image: &ControllerImage, cause: &str) -> Pod {
 /// Builds the spec of a pod that prints `text` and exits. It meets the `restricted` Pod Security
 /// Standard and has no credentials.
 fn print_pod_spec(image: &ControllerImage, text: &str) -> Value {
-    // Kubernetes expands `$(NAME)` in arguments. `$$` is an escaped dollar sign.
-    let text = text.replace('$', "$$");
     json!({
         "restartPolicy": "Never",
         "automountServiceAccountToken": false,
@@ -103,27 +101,7 @@ fn print_pod_spec(image: &ControllerImage, text: &str) -> Value {
             "operator": "Exists",
             "effect": "NoSchedule",
         }],
-        "containers": [{
-            "name": "cause",
-            "image": image.reference,
-            "imagePullPolicy": image.pull_policy,
-            "command": ["ovn-chassis", "echo", "--", text],
-            // Quotas and common admission policies reject containers without requests and limits.
-            "resources": {
-                "requests": { "cpu": "10m", "memory": "16Mi" },
-                "limits": { "cpu": "1", "memory": "64Mi" },
-            },
-            "securityContext": {
-                "runAsNonRoot": true,
-                "runAsUser": 65_532,
-                "runAsGroup": 65_532,
-                "privileged": false,
-                "allowPrivilegeEscalation": false,
-                "readOnlyRootFilesystem": true,
-                "capabilities": { "drop": ["ALL"] },
-                "seccompProfile": { "type": "RuntimeDefault" },
-            },
-        }],
+        "containers": [unprivileged_container(image, "cause", "echo", text)],
     })
 }
 

@@ -4,9 +4,11 @@
 //! | --- | --- |
 //! | [`node`] | `OVNChassisNode` and its `configHash` |
 //! | [`config_map`] | ConfigMap `{chassis}-nodes` |
+//! | [`drain_blocker`] | Pod and PodDisruptionBudget `gateway-ports-{node}-{hash}` |
 //! | [`jobs`] | `{chassis}-{apply,evacuate,chassis-del}-{hash}` and the pod that logs a failure |
 
 pub mod config_map;
+pub mod drain_blocker;
 pub mod jobs;
 pub mod node;
 
@@ -20,6 +22,7 @@ use ovn_chassis_api::names::{
     APP_NAME, COMPONENT_LABEL, INSTANCE_LABEL, MANAGED_BY, MANAGED_BY_LABEL, NAME_LABEL,
 };
 use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 
 /// The controller's image and its pull settings. The pods that the controller creates inherit these
 /// settings, so that a private registry is configured in one place.
@@ -101,12 +104,45 @@ pub fn metadata(chassis: &OVNChassis, name: String, component: &str) -> ObjectMe
     }
 }
 
+/// Builds a container that runs `ovn-chassis SUBCOMMAND -- TEXT`, and meets the `restricted` Pod
+/// Security Standard.
+fn unprivileged_container(
+    image: &ControllerImage,
+    name: &str,
+    subcommand: &str,
+    text: &str,
+) -> Value {
+    // Kubernetes expands `$(NAME)` in arguments. `$$` is an escaped dollar sign.
+    let text = text.replace('$', "$$");
+    json!({
+        "name": name,
+        "image": image.reference,
+        "imagePullPolicy": image.pull_policy,
+        "command": ["ovn-chassis", subcommand, "--", text],
+        // Quotas and common admission policies reject containers without requests and limits.
+        "resources": {
+            "requests": { "cpu": "10m", "memory": "16Mi" },
+            "limits": { "cpu": "1", "memory": "64Mi" },
+        },
+        "securityContext": {
+            "runAsNonRoot": true,
+            "runAsUser": 65_532,
+            "runAsGroup": 65_532,
+            "privileged": false,
+            "allowPrivilegeEscalation": false,
+            "readOnlyRootFilesystem": true,
+            "capabilities": { "drop": ["ALL"] },
+            "seccompProfile": { "type": "RuntimeDefault" },
+        },
+    })
+}
+
 /// Deserializes a manifest. Unknown fields would be dropped silently, which `tests/golden` catches.
 #[expect(
     clippy::expect_used,
     reason = "manifests are literals around typed values"
 )]
-pub fn manifest<K: DeserializeOwned>(manifest: serde_json::Value) -> K {
+pub fn manifest<K: DeserializeOwned>(manifest: Value) -> K {
     serde_json::from_value(manifest).expect("built-in manifests are valid")
 }
 
