@@ -303,6 +303,8 @@ fn describe_problems(node: &OVNChassisNode) -> Vec<String> {
         .filter(|condition| condition.status != "True")
         .map(|condition| format!("{}: {}", condition.reason, condition.message))
         .collect();
+    // An unreachable database fails two conditions with the same message.
+    problems.dedup();
 
     let lifecycle = node.lifecycle();
     match node.reason() {

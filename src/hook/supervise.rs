@@ -34,7 +34,7 @@ pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for a running preStop hook, whose own timeout is shorter.
 const HOOK_EXIT_TIMEOUT: Duration = Duration::from_secs(45);
 /// How long to wait for the kubelet's SIGTERM after the preStop hook has exited.
-pub(super) const SIGTERM_TIMEOUT: Duration = Duration::from_secs(5);
+const SIGTERM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a daemon exited.
 pub(super) enum Exit {

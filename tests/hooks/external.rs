@@ -2,11 +2,13 @@
 
 use std::process::Command;
 
-use nix::sys::signal::Signal;
 use rstest::rstest;
 use test_support::timers::Timer;
 
-use super::node::{Container, Node, OVSDB, VSWITCHD, find_process, kill_process, run, wait_until};
+use super::node::{
+    Container, Node, OVSDB, UNSHARE, VSWITCHD, WITH_DATAPATH, find_process, kill_process, run,
+    wait_until,
+};
 use super::warm_restart::flag;
 
 const DATABASE: &str = "ovsdb-server $OVS_DBDIR/conf.db --remote=punix:db.sock --pidfile";
@@ -75,12 +77,38 @@ fn restarts_warm_and_leaves_the_settings_alone(#[case] script: &str) {
 fn flag_is_removed_without_an_agent() {
     let node = Node::new();
     let _database = start_database(&node);
-    // A reboot in the middle of a warm restart leaves this behind.
-    node.vsctl("--no-wait set open . other_config:flow-restore-wait=true");
 
     let container = start_switch(&node, "exec SWITCH", &[Timer::new("WATCHDOG_TIMEOUT", 500)]);
     container.wait_for_end_of_restart();
     assert_eq!(flag(&node), "");
+}
+
+#[test]
+fn flag_is_removed_after_a_reboot() {
+    let node = Node::new();
+    let _database = start_database(&node);
+    node.vsctl("--no-wait set open . other_config:flow-restore-wait=true");
+
+    let pod = node.pod("theirs");
+    let _container = pod.start_external_in(&["unshare", "--net"], VSWITCHD, SWITCH, &[]);
+    node.wait_for_bridges();
+    assert_eq!(flag(&node), "");
+}
+
+#[test]
+fn script_notices_the_crash_of_a_detached_daemon() {
+    let node = Node::new();
+    let _database = start_database(&node);
+    let wait = "tail --pid=$(cat $OVS_RUNDIR/ovs-vswitchd.pid) -f /dev/null";
+    let script = format!("{SWITCH} --detach; echo started; {wait}; exit 3");
+    let wrapper = [&WITH_DATAPATH[..], &UNSHARE].concat();
+    let mut container = node
+        .pod("theirs")
+        .start_external_in(&wrapper, VSWITCHD, &script, &[]);
+    container.wait_for_log("started");
+
+    kill_process(find_process(&container, VSWITCHD));
+    assert_eq!(container.exit_code(), 3);
 }
 
 #[test]
@@ -99,13 +127,10 @@ fn flag_is_removed_after_a_crash() {
 }
 
 #[test]
-fn hook_of_the_database_removes_the_flag_of_a_killed_container() {
+fn hook_of_the_database_removes_the_flag() {
     let node = Node::new();
     let mut database = start_database(&node);
-    let mut container = start_switch(&node, "exec SWITCH", &[]);
-    container.signal(Signal::SIGKILL);
-    container.exit_code();
-    kill_process(node.pid(VSWITCHD));
+    let _container = start_switch(&node, "exec SWITCH", &[]);
     assert_eq!(flag(&node), IS_SET);
 
     pre_stop(&node, OVSDB);

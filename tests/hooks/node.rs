@@ -22,7 +22,16 @@ pub const VSWITCHD: &str = "ovs-vswitchd";
 pub const CONTROLLER: &str = "ovn-controller";
 
 const BINARY: &str = env!("CARGO_BIN_EXE_ovn-chassis");
-const UNSHARE: [&str; 5] = ["unshare", "--pid", "--fork", "--kill-child", "--mount-proc"];
+pub const UNSHARE: [&str; 5] = ["unshare", "--pid", "--fork", "--kill-child", "--mount-proc"];
+/// Runs a command in a network namespace that seems to have a kernel datapath.
+pub const WITH_DATAPATH: [&str; 6] = [
+    "unshare",
+    "--net",
+    "sh",
+    "-c",
+    r#"ip link add ovs-system type veth && exec "$@""#,
+    "sh",
+];
 /// Long enough for a loaded machine. A passing test never reaches it.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -325,15 +334,26 @@ impl Pod<'_> {
         self.start_container("script", wrap(&UNSHARE, command.args(["-c", script])))
     }
 
-    /// Runs a shell script behind `hook start --external`.
+    /// Runs a shell script behind `hook start --external`, on a host that has a kernel datapath.
     pub fn start_external(&self, daemon: &str, script: &str, timers: &[Timer]) -> Container {
+        self.start_external_in(&WITH_DATAPATH, daemon, script, timers)
+    }
+
+    /// `wrapper` is a command such as `unshare`.
+    pub fn start_external_in(
+        &self,
+        wrapper: &[&str],
+        daemon: &str,
+        script: &str,
+        timers: &[Timer],
+    ) -> Container {
         let mut command = self.hook("start");
         command
             .args(["--external", daemon, "--", "sh", "-c", script])
             .env_remove("POD_UID")
             .env("RUST_LOG", LOG_FILTER)
             .envs(timers.iter().map(|timer| timer.variable()));
-        self.start_container(daemon, command)
+        self.start_container(daemon, wrap(wrapper, &command))
     }
 
     /// Runs `pre-stop --external` in the namespaces of a process.

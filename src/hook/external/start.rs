@@ -7,28 +7,28 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::pin::pin;
 use std::process::{ExitCode, ExitStatus};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use futures::StreamExt;
 use futures::future::maybe_done;
+use nix::net::if_::if_nametoindex;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use ovn_chassis_runtime::ops::Shutdown;
+use ovn_chassis_runtime::ops::one_thread::sleep_until;
 use signal_hook::consts::SIGCHLD;
 use signal_hook_tokio::Signals;
 use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
 
-use super::stop::{Process, prepare_database};
-use crate::hook::supervise::{
-    SIGTERM_TIMEOUT, STOP_TIMEOUT, check_warm_restart, exit_code, reap_orphans,
-};
+use super::stop::{Process, prepare_database, remove_flow_restore_wait};
+use crate::hook::supervise::{STOP_TIMEOUT, check_warm_restart, exit_code, reap_orphans};
 use crate::hook::tunnels::TunnelOverrides;
 use crate::host::daemon::Daemon;
 use crate::host::lock::{LOCK_POLL_INTERVAL, poll};
 use crate::host::pod::Node;
-use crate::ovs::datapath::uses_kernel_datapath;
+use crate::ovs::datapath::{KERNEL_DATAPATH, uses_kernel_datapath};
 use crate::ovs::tunnels::remove_all_overrides;
 
 /// How long the command is delayed for a database that does not answer. The command itself may be
@@ -59,10 +59,8 @@ pub(in crate::hook) async fn run(
 
     match (result?, child) {
         (Some(status), _) if !status.success() => return Ok(exit_code(status)),
-        // The container's preStop hook may have more to do, and would be killed with it.
-        (Some(_), _) => _ = timeout(SIGTERM_TIMEOUT, shutdown.requested()).await,
         (None, Some(child)) => stop_command(child).await,
-        (None, None) => {}
+        _ => {}
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -98,22 +96,30 @@ async fn supervise(
     let child = child.insert(spawned);
     let pid = pid_of(child);
 
-    let mut warm_restart = pin!(async {
-        preparation.as_mut().await;
-        if let Some(Err(error)) = preparation.take_output() {
-            tracing::error!("{daemon}: cannot keep the flows, expect packet loss: {error:#}");
-        }
-        if daemon == Daemon::OvsVswitchd {
-            tokio::join!(node.restore_openflow(), watch_warm_restart(node));
-        }
-    });
-    // The warm restart runs child processes, whose exit status `reap_orphans` would take.
-    let mut is_restarting = true;
+    let mut restore = pin!(node.restore_openflow());
+    let mut is_preparing = true;
+    let mut is_restoring = false;
+    let mut next_check = None;
+    let mut overrides = None;
     loop {
         tokio::select! {
             status = child.wait() => return status.context("cannot wait for the command"),
-            () = &mut warm_restart, if is_restarting => is_restarting = false,
-            _ = sigchld.next(), if !is_restarting => reap_orphans(pid),
+            () = &mut preparation, if is_preparing => {
+                is_preparing = false;
+                if let Some(Err(error)) = preparation.as_mut().take_output() {
+                    tracing::error!("{daemon}: cannot keep the flows, expect packet loss: {error:#}");
+                }
+                is_restoring = daemon == Daemon::OvsVswitchd;
+                next_check = is_restoring.then(Instant::now);
+            }
+            () = &mut restore, if is_restoring => is_restoring = false,
+            // The restore runs child processes, whose exit status this would take.
+            _ = sigchld.next(), if !is_restoring => reap_orphans(pid),
+            () = sleep_until(next_check) => {
+                let overrides = overrides.get_or_insert_with(|| TunnelOverrides::load(node));
+                let delay = check_warm_restart(node, overrides).await;
+                next_check = delay.map(|delay| Instant::now() + delay);
+            }
         }
     }
 }
@@ -141,26 +147,19 @@ async fn prepare(node: &Node, daemon: Daemon, lock: &mut Option<File>) -> anyhow
         return Ok(node.begin_flow_install().await?);
     }
     node.prepare_openflow_restore();
+    if if_nametoindex(KERNEL_DATAPATH).is_err() {
+        // After a boot there are no flows to keep, and the host may need a bridge to reach OVN.
+        return node.release_flows(false).await;
+    }
     if node.hold_flows().await? {
         tracing::info!("set flow-restore-wait until ovn-controller installs its flows");
     }
     Ok(())
 }
 
-async fn watch_warm_restart(node: &Node) {
-    let mut overrides = TunnelOverrides::load(node);
-    while let Some(delay) = check_warm_restart(node, &mut overrides).await {
-        sleep(delay).await;
-    }
-}
-
-/// Undoes what is left of a warm restart, because nothing of ours may run on the node again.
+/// Undoes what is left of a warm restart.
 async fn abandon_warm_restart(node: &Node) {
-    if node.read_flow_hold().is_some()
-        && let Err(error) = node.release_flows(false).await
-    {
-        tracing::error!("flow-restore-wait may still be set: {error}");
-    }
+    remove_flow_restore_wait(node).await;
     // This fails unless the command has left the daemon running in the background.
     let _ = remove_all_overrides(&Daemon::OvsVswitchd.control_socket(&node.dirs)).await;
 }

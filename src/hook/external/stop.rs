@@ -87,10 +87,13 @@ impl Process {
     }
 }
 
-/// Whether a process is in our cgroup. With `hostPID`, the daemons of the next pod are visible too.
+/// Whether a process shares our cgroup or our mounts. With `hostPID`, the daemons of the next pod
+/// are visible too. A script may move its daemon to another cgroup, as openstack-helm does for DPDK.
 fn is_in_this_container(pid: i32) -> bool {
-    let cgroup = |process: &str| std::fs::read(format!("/proc/{process}/cgroup")).ok();
-    cgroup(&pid.to_string()) == cgroup("self")
+    ["cgroup", "mountinfo"].iter().any(|file| {
+        let read = |process: &str| std::fs::read(format!("/proc/{process}/{file}")).ok();
+        read(&pid.to_string()) == read("self")
+    })
 }
 
 /// Runs the hook. `stop_timeout` begins once the gateway ports have moved.
@@ -114,6 +117,11 @@ pub(in crate::hook) async fn run(
         Daemon::OvnController => {}
     }
 
+    // A script that handles SIGTERM may send its own `exit`, which overrides ours if the daemon is
+    // too busy to read ours first. `hook start`, which holds this lock, delays that signal.
+    if !node.state_dir.is_running(daemon).unwrap_or(false) {
+        let _ = daemon.call(&process.dirs, "version", stop_timeout).await;
+    }
     timeout(HOOK_START_TIMEOUT, process.stop_after_hook())
         .await
         .with_context(|| format!("cannot connect to {daemon}: start it without --unixctl"))
@@ -139,18 +147,32 @@ async fn prepare_switch(node: &Node, move_timeout: Duration, stop_timeout: Durat
     {
         tracing::warn!("{daemon}: cannot save its state: {error}");
     }
+
+    // A database in this container has no hook of its own, and may exit together with the switch.
+    if let Ok(Some(_)) = Process::find(&node.dirs, Daemon::OvsdbServer).await {
+        remove_flow_restore_wait(node).await;
+    }
 }
 
 /// Waits until `ovs-vswitchd` no longer needs the database. If that was still waiting for its flows,
 /// this is the last chance to remove `flow-restore-wait`.
 pub(super) async fn prepare_database(node: &Node) {
     gateway::wait_for_switch(node).await;
-    node.cancel_flow_hold().await;
+    remove_flow_restore_wait(node).await;
 
     // That fails unless this container runs as root. The entrypoint of ovs-vswitchd does it too.
     if node.read_flow_hold().is_some() {
         let changes = Changes::watch(&node.state_dir);
         let is_removed = || Ok(node.read_flow_hold().is_none());
         let _ = changes.wait_until(HOOK_START_TIMEOUT, is_removed).await;
+    }
+}
+
+/// Ends a warm restart that is still waiting for flows. Nothing of ours may run on the node again.
+pub(super) async fn remove_flow_restore_wait(node: &Node) {
+    if node.read_flow_hold().is_some()
+        && let Err(error) = node.release_flows(false).await
+    {
+        tracing::error!("flow-restore-wait may still be set: {error}");
     }
 }

@@ -5,7 +5,7 @@
 source "$BATS_TEST_DIRNAME/../sidecar.bash"
 
 SCRIPT="rm -f /run/openvswitch/dead; trap 'ovs-appctl exit --cleanup' TERM"
-SCRIPT+='; ovs-vswitchd --pidfile --detach; sleep infinity'
+SCRIPT+='; /usr/share/openvswitch/scripts/ovs-ctl start --no-ovsdb-server --no-mlockall; sleep infinity'
 PROBE='{exec: {command: [test, "!", -e, /run/openvswitch/dead]}, timeoutSeconds: 30, failureThreshold: 1}'
 EXAMPLE_FILTER="s|^( *)hostNetwork: true|&\n\1hostPID: true|
   s|^( *)args: .ovs-vswitchd.*|\1args: [sh, -c, \"$SCRIPT\"]\n\1livenessProbe: $PROBE|"
