@@ -67,6 +67,11 @@ pub(super) async fn move_ports(node: &Node, limit: Duration) -> RequestGuard<'_>
 
 /// Returns why ports stay on the node, if any may.
 async fn request_move(node: &Node) -> Option<String> {
+    if !node.is_running(Daemon::OvsVswitchd) {
+        // During a migration, the previous installation's daemon would answer below.
+        return Some("this pod's ovs-vswitchd is not running".to_owned());
+    }
+
     let mut response_timeout = RESPONSE_TIMEOUT.get();
     let repeat_interval = response_timeout / 2;
     let reply = Daemon::OvsVswitchd.call(&node.dirs, "version", repeat_interval);

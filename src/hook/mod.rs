@@ -3,10 +3,9 @@
 //! None of them talks to the API server. `external` has the hooks for the user's own pods, and
 //! `gateway` the wait for gateway ports, which both kinds of pods share.
 //!
-//! The rest of this comment is about the operator's pods.
-//! During a handover, the old and the new pod of a
-//! node share a state directory: `host::claim` decides which pod acts, and `host::lock` tracks which
-//! daemons are running.
+//! The rest of this comment is about the operator's pods. During a handover, the old and the new pod
+//! of a node share a state directory: `host::claim` decides which pod acts, and `host::lock` tracks
+//! which daemons are running.
 //!
 //! - `start` checks the image's binaries and its OVN version, waits for the node's certificate and
 //!   takes the claim. It waits for the node's settings, takes the daemon's lock, removes stale

@@ -9,8 +9,9 @@
 //! 3. The agent reports Open vSwitch as not ready while any of these sessions is pending.
 //!
 //! One command overrides all tunnels. Those that were down lose their override again before the flag
-//! is cleared, because their peers may be dead. Only PID 1 sets overrides: the daemon dies with it,
-//! so an override never outlasts a crash. A killed daemon leaves no list, and nothing is overridden.
+//! is cleared, because their peers may be dead. Only the entrypoint of a container sets overrides:
+//! the daemon dies with it, so an override never outlasts a crash.
+//! A killed daemon leaves no list, and nothing is overridden.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
