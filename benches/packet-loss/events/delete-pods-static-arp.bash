@@ -1,4 +1,6 @@
-# The same as delete-pods, with static ARP entries.
+# Deletes the pods of the compute node, whose workload has static ARP entries.
+
+export TRAFFIC='east-west:vm3>vm2 north-south:vm3>outside'
 
 use_static_arp
-source "$REPO/benches/packet-loss/events/delete-pods.bash"
+measure delete_compute_pods

@@ -56,6 +56,14 @@ delete_pods() {
   wait_for_new_pods "$1"
 }
 
+# The same for the compute node, in a benchmark. Records how long the old pods take to stop.
+delete_compute_pods() {
+  local start=$EPOCHREALTIME
+  stop_pods node-c
+  record stop_s "$(jq -n "($EPOCHREALTIME - $start) * 10 | round / 10")"
+  wait_for_new_pods node-c
+}
+
 # stop_pods NODE
 stop_pods() {
   get_pods --field-selector "spec.nodeName=$1" -o name |
