@@ -33,8 +33,6 @@ const ERROR_FILE: &str = "openflow.error";
 
 /// An older snapshot is ignored. This allows for an image pull between the stop and the start.
 pub(super) const STALE_SNAPSHOT_THRESHOLD: Duration = Duration::from_secs(15 * 60);
-/// The longest time that a snapshot may delay the stop.
-const SAVE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The longest time that a restore may take once the bridges exist. New connections wait meanwhile.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a stop waits for an `ovsdb-server` that is down.
@@ -91,7 +89,7 @@ impl Node {
         let mut snapshot = match self.read_snapshot(PENDING_FILE) {
             // The daemon's tables are still incomplete.
             Ok(Some(pending)) => pending,
-            _ => self.take_snapshot(time_limit.min(SAVE_TIMEOUT)).await,
+            _ => self.take_snapshot(time_limit).await,
         };
         for error in &snapshot.errors {
             tracing::warn!("{error}");
@@ -126,7 +124,8 @@ impl Node {
         let mut free_bytes = MAX_STATE_BYTES;
         for bridge in bridges {
             let switch = Switch::new(&self.dirs, &bridge, deadline);
-            if !switch.exists() {
+            // An exiting daemon has already removed its sockets.
+            if !switch.exists() && earlier.tables_of(&bridge).is_none() {
                 continue;
             }
             let result = match switch.fetch_tables().await {

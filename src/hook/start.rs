@@ -19,7 +19,7 @@ use super::supervise::{Exit, exit_code, linger, supervise};
 use super::{downgrade, external, takeover};
 use crate::host::daemon::Daemon;
 use crate::host::foreign::remove_stale_files;
-use crate::host::pod::{Node, Pod, PodArgs, PodKind};
+use crate::host::pod::{Pod, PodArgs, PodKind};
 use crate::host::warm_restart::uptime;
 use crate::ovs::datapath::{is_configured, uses_kernel_datapath};
 use crate::ovs::run::run as run_tool;
@@ -117,7 +117,8 @@ pub(super) async fn run(args: StartArgs) -> anyhow::Result<ExitCode> {
 /// Cleans up in a pod that terminates before its daemon has started.
 async fn abort_start(pod: &Pod, daemon: Daemon, shutdown: &Shutdown) -> anyhow::Result<()> {
     tracing::info!("{daemon}: not starting because the pod is terminating");
-    if daemon == Daemon::OvsVswitchd && pod.claim(daemon).is_held().unwrap_or(false) {
+    let is_held = pod.claim(daemon).is_held().unwrap_or(false);
+    if daemon == Daemon::OvsVswitchd && is_held && !pod.node.is_running(daemon) {
         pod.node.cancel_flow_hold().await;
     }
     linger(pod, daemon, shutdown).await
@@ -233,24 +234,7 @@ async fn prepare_vswitchd(pod: &Pod, args: &StartArgs) {
     }
 
     pod.node.prepare_openflow_restore();
-    match hold_flows_with_retry(&pod.node).await {
-        Ok(true) => tracing::info!("set flow-restore-wait until ovn-controller installs its flows"),
-        Ok(false) => tracing::info!("no kernel flows to preserve"),
-        Err(error) => tracing::warn!("cannot set flow-restore-wait, expect packet loss: {error}"),
-    }
-}
-
-/// Without the flag, the daemon deletes the kernel's flows as soon as a stalled database answers
-/// again. It can do nothing before that, so the wait is free.
-async fn hold_flows_with_retry(node: &Node) -> anyhow::Result<bool> {
-    match node.hold_flows().await {
-        Ok(is_held) => return Ok(is_held),
-        Err(error) => tracing::warn!("cannot set flow-restore-wait yet: {error}"),
-    }
-    timeout(COMMAND_TIMEOUT, poll_settings(&node.dirs, Instant::now()))
-        .await
-        .context("the database does not answer")?;
-    node.hold_flows().await
+    pod.node.hold_flows().await;
 }
 
 /// A failure is not fatal: the kernel loads the module on demand, unless the host forbids that.

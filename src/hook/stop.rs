@@ -17,6 +17,8 @@ pub(super) const EXIT_CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const EXIT_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// A daemon that refuses connections is still starting or already exiting.
 pub(super) const CONNECT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// The longest time that saving the state of a busy `ovs-vswitchd` may delay its stop.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The part of the timeout that is reserved for `ovsdb-server` while it waits for `ovs-vswitchd`.
 const OVSDB_SERVER_STOP_PERIOD: Duration = Duration::from_secs(5);
 
@@ -136,11 +138,12 @@ async fn prepare_handover(pod: &Pod, daemon: Daemon, timeout: Duration) -> anyho
 
 /// Saves what the next `ovs-vswitchd` restores. `time_left` is the time for the whole stop.
 pub(super) async fn save_switch_state(node: &Node, time_left: Duration) -> anyhow::Result<()> {
+    // The other half of the time is left for the daemon to exit.
+    let time_limit = SAVE_TIMEOUT.min(time_left / 2);
     let (openflow, tunnels) = tokio::join!(
-        // The other half of the time is left for the daemon to exit.
-        node.save_openflow(time_left / 2),
+        node.save_openflow(time_limit),
         // Without this list, the successor's tunnels drop packets until their BFD sessions are up.
-        node.hand_over_tunnels()
+        node.hand_over_tunnels(time_limit)
     );
     openflow.and(tunnels)
 }

@@ -1,7 +1,6 @@
 //! The duties of PID 1 while its daemon runs: reaping orphans, turning SIGTERM into a graceful
 //! shutdown, and keeping the container alive until the preStop hook has finished.
 
-use std::future::pending;
 use std::os::unix::process::ExitStatusExt;
 use std::pin::pin;
 use std::process::{ExitCode, ExitStatus};
@@ -54,44 +53,23 @@ pub(super) async fn supervise(
     mut child: Child,
     shutdown: &Shutdown,
 ) -> anyhow::Result<Exit> {
-    let pid = child.id().and_then(|pid| i32::try_from(pid).ok());
-    // Tokio registers its own SIGCHLD action through signal-hook-registry, so both are notified.
-    let mut sigchld = Signals::new([SIGCHLD]).context("cannot install the SIGCHLD handler")?;
-    // The restore, the watchdog and the tunnel checks run inside this loop rather than in tasks, so
-    // that `reap_orphans` cannot reap their child processes.
-    let mut restore = pin!(pod.node.restore_openflow());
-    let mut is_restoring = daemon == Daemon::OvsVswitchd;
-    let mut next_check = (daemon == Daemon::OvsVswitchd).then(Instant::now);
-    let mut overrides = None;
-    let mut suspensions = Box::pin(async {
+    let pid = pid_of(&child);
+    // This ends any suspension when it completes, because a suspended daemon could not answer `exit`.
+    let shutdown_requested = async {
         match pid.filter(|_| daemon == Daemon::OvnController) {
-            Some(pid) => suspend_during_restarts(pod, Pid::from_raw(pid)).await,
-            None => pending().await,
-        }
-    });
-
-    let status = loop {
-        tokio::select! {
-            status = child.wait() => {
-                break status.with_context(|| format!("cannot wait for {daemon}"))?;
-            }
-            () = &mut restore, if is_restoring => is_restoring = false,
-            _ = sigchld.next(), if !is_restoring => reap_orphans(pid),
-            never = &mut suspensions => match never {},
-            () = shutdown.requested() => {
-                // A suspended daemon could not answer `exit`.
-                drop(suspensions);
-                stop_on_signal(pod, daemon, &mut child).await?;
-                return Ok(Exit::Requested);
-            }
-            () = sleep_until(next_check) => {
-                let overrides = overrides.get_or_insert_with(|| TunnelOverrides::load(&pod.node));
-                let delay = check_warm_restart(&pod.node, overrides).await;
-                next_check = delay.map(|delay| Instant::now() + delay);
-            }
+            Some(pid) => tokio::select! {
+                never = suspend_during_restarts(pod, pid) => match never {},
+                () = shutdown.requested() => {}
+            },
+            None => shutdown.requested().await,
         }
     };
-    drop(suspensions);
+    let is_switch = daemon == Daemon::OvsVswitchd;
+    let status = wait_for_child(&pod.node, is_switch, &mut child, shutdown_requested).await?;
+    let Some(status) = status else {
+        stop_on_signal(pod, daemon, &mut child).await?;
+        return Ok(Exit::Requested);
+    };
 
     let is_stopping = Changes::watch(&pod.node.state_dir)
         .wait_until(hook_start_timeout(status), || pod.is_stopping(daemon))
@@ -106,12 +84,51 @@ pub(super) async fn supervise(
     Ok(Exit::Requested)
 }
 
+/// Waits for `child`, and reaps orphans meanwhile. Returns `None` if `interrupt` completes first,
+/// which must not run child processes.
+///
+/// With `restores_switch`, this also carries out the warm restart of a new `ovs-vswitchd`.
+pub(super) async fn wait_for_child(
+    node: &Node,
+    restores_switch: bool,
+    child: &mut Child,
+    interrupt: impl Future<Output = ()>,
+) -> anyhow::Result<Option<ExitStatus>> {
+    let pid = pid_of(child);
+    // Tokio registers its own SIGCHLD action through signal-hook-registry, so both are notified.
+    let mut sigchld = Signals::new([SIGCHLD]).context("cannot install the SIGCHLD handler")?;
+    reap_orphans(pid);
+
+    let mut interrupt = pin!(interrupt);
+    // The restore, the watchdog and the tunnel checks run inside this loop rather than in tasks, so
+    // that `reap_orphans` cannot reap their child processes.
+    let mut restore = pin!(node.restore_openflow());
+    let mut is_restoring = restores_switch;
+    let mut next_check = restores_switch.then(Instant::now);
+    let mut overrides = None;
+    loop {
+        tokio::select! {
+            status = child.wait() => return status.map(Some).context("cannot wait for the daemon"),
+            () = &mut interrupt => return Ok(None),
+            () = &mut restore, if is_restoring => is_restoring = false,
+            _ = sigchld.next(), if !is_restoring => reap_orphans(pid),
+            () = sleep_until(next_check) => {
+                let overrides = overrides.get_or_insert_with(|| TunnelOverrides::load(node));
+                let delay = check_warm_restart(node, overrides).await;
+                next_check = delay.map(|delay| Instant::now() + delay);
+            }
+        }
+    }
+}
+
+/// Returns `None` once the child has been reaped.
+pub(super) fn pid_of(child: &Child) -> Option<Pid> {
+    child.id()?.try_into().ok().map(Pid::from_raw)
+}
+
 /// Runs the watchdog of `flow-restore-wait`, and updates the tunnels. Returns the delay until the
 /// next call, or `None` once the warm restart is over.
-pub(super) async fn check_warm_restart(
-    node: &Node,
-    overrides: &mut TunnelOverrides,
-) -> Option<Duration> {
+async fn check_warm_restart(node: &Node, overrides: &mut TunnelOverrides) -> Option<Duration> {
     let delays = [node.run_watchdog().await, overrides.reconcile(node).await];
     let delay = delays.into_iter().flatten().min();
     tracing::trace!(next_check = ?delay, "checked the warm restart");
@@ -172,7 +189,7 @@ pub(super) async fn linger(pod: &Pod, daemon: Daemon, shutdown: &Shutdown) -> an
 /// Reaps the orphans that PID 1 has inherited, but leaves the daemon to [`Child::wait`].
 ///
 /// Must not be called while another child of ours runs, because it would steal its exit status.
-pub(super) fn reap_orphans(daemon_pid: Option<i32>) {
+fn reap_orphans(daemon_pid: Option<Pid>) {
     let peek = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
     loop {
         let pid = match waitid(Id::All, peek) {
@@ -180,7 +197,7 @@ pub(super) fn reap_orphans(daemon_pid: Option<i32>) {
             Err(Errno::EINTR) => continue,
             _ => return,
         };
-        if Some(pid.as_raw()) == daemon_pid || waitpid(pid, Some(WaitPidFlag::WNOHANG)).is_err() {
+        if Some(pid) == daemon_pid || waitpid(pid, Some(WaitPidFlag::WNOHANG)).is_err() {
             return;
         }
     }

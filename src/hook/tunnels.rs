@@ -56,10 +56,14 @@ impl Node {
 
     /// Leaves the list for the successor, before `ovs-vswitchd` stops. A daemon that has not got its
     /// predecessor's tunnels yet knows less than that list, and passes it on.
-    pub(super) async fn hand_over_tunnels(&self) -> anyhow::Result<()> {
+    pub(super) async fn hand_over_tunnels(&self, time_limit: Duration) -> anyhow::Result<()> {
         if self.is_tunnel_restore_pending() {
             return Ok(());
         }
+        // The daemon may be busy for longer than the query would wait, as after a large move.
+        Daemon::OvsVswitchd
+            .call(&self.dirs, "version", time_limit)
+            .await?;
         self.save_forwarding_tunnels().await
     }
 

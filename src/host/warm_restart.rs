@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
 use ovn_chassis_runtime::ops::PolicyTimer;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::changes::Changes;
 use super::daemon::Daemon;
@@ -36,9 +36,11 @@ const TERMINATION_GRACE_PERIOD: Duration = Duration::from_secs(60);
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(5);
 /// The part of a stop's timeout that is not spent on waiting for the other daemon's handover.
 const RESERVED_STOP_PERIOD: Duration = Duration::from_secs(10);
+/// How long a stalled database may delay the start of `ovs-vswitchd`.
+const DATABASE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Each step holds the lock for a few short calls.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often to check whether the other daemon's handover expired, and to retry clearing the flag.
+/// How often to check whether the other daemon's handover expired, and to retry changing the flag.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The phase of a daemon's warm restart.
@@ -168,8 +170,36 @@ impl Node {
     }
 
     /// Sets `flow-restore-wait` before `ovs-vswitchd` starts, unless there are no kernel flows to
-    /// preserve. Returns whether it was set.
-    pub(crate) async fn hold_flows(&self) -> anyhow::Result<bool> {
+    /// preserve. A failure is only logged.
+    ///
+    /// This waits for a stalled database. Without the flag, the daemon would delete the kernel's
+    /// flows as soon as that answers again, and it can do nothing earlier.
+    pub(crate) async fn hold_flows(&self) {
+        let mut result = self.try_hold_flows().await;
+        if let Err(error) = &result {
+            tracing::warn!("cannot set flow-restore-wait yet: {error}");
+            let deadline = Instant::now() + DATABASE_TIMEOUT;
+            while datapath::uses_kernel_datapath(&self.dirs).await.is_err()
+                && Instant::now() < deadline
+            {
+                sleep(POLL_INTERVAL).await;
+            }
+            result = self.try_hold_flows().await;
+        }
+
+        match result {
+            Ok(true) => {
+                tracing::info!("set flow-restore-wait until ovn-controller installs its flows")
+            }
+            Ok(false) => tracing::info!("no kernel flows to preserve"),
+            Err(error) => {
+                tracing::warn!("cannot set flow-restore-wait, expect packet loss: {error}")
+            }
+        }
+    }
+
+    /// Returns whether the flag was set.
+    async fn try_hold_flows(&self) -> anyhow::Result<bool> {
         let _lock = self.lock_warm_restart().await?;
         if !self.dirs.is_external {
             datapath::remove_wait_before_clear(&self.dirs).await?;
@@ -213,9 +243,10 @@ impl Node {
         Ok(())
     }
 
-    /// Clears `flow-restore-wait` if the entrypoint set it, but `ovs-vswitchd` is not running.
+    /// Clears `flow-restore-wait` if the entrypoint has set it, because the pod stops before the
+    /// flows are installed. The next pod may have nothing that clears it.
     pub(crate) async fn cancel_flow_hold(&self) {
-        if self.read_flow_hold().is_none() || self.is_running(Daemon::OvsVswitchd) {
+        if self.read_flow_hold().is_none() {
             return;
         }
         if let Err(error) = self.release_flows(false).await {

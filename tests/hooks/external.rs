@@ -1,7 +1,9 @@
 //! The hooks with `--external`, around commands of the user's own. No agent runs.
 
 use std::process::Command;
+use std::time::Duration;
 
+use nix::sys::signal::Signal;
 use rstest::rstest;
 use test_support::timers::Timer;
 
@@ -13,6 +15,8 @@ use super::warm_restart::flag;
 
 const DATABASE: &str = "ovsdb-server $OVS_DBDIR/conf.db --remote=punix:db.sock --pidfile";
 const SWITCH: &str = "ovs-vswitchd --pidfile --enable-dummy=system --disable-system";
+/// Longer than the timeout of any single query.
+const BUSY_PERIOD: Duration = Duration::from_secs(4);
 const IS_SET: &str = "\"true\"";
 
 /// Starts `ovsdb-server` as PID 1, with the database of a node that has run before.
@@ -31,13 +35,21 @@ fn start_switch(node: &Node, script: &str, timers: &[Timer]) -> Container {
     container
 }
 
+fn spawn_pre_stop(node: &Node, daemon: &str) -> Container {
+    node.pod("theirs")
+        .spawn_pre_stop_with(daemon, &["--external"])
+}
+
 #[track_caller]
 fn pre_stop(node: &Node, daemon: &str) {
-    let mut hook = node
-        .pod("theirs")
-        .spawn_pre_stop_with(daemon, &["--external"]);
+    let mut hook = spawn_pre_stop(node, daemon);
     assert_eq!(hook.exit_code(), 0, "{}", hook.log());
     wait_until("the daemon has exited", || !node.pid_file(daemon).exists());
+}
+
+fn appctl(node: &Node, arguments: &[&str]) -> String {
+    let mut command = Command::new("ovs-appctl");
+    run(command.env("OVS_RUNDIR", node.path("ovs")).args(arguments))
 }
 
 fn ofctl(node: &Node, arguments: &[&str]) -> String {
@@ -74,6 +86,79 @@ fn restarts_warm_and_leaves_the_settings_alone(#[case] script: &str) {
 }
 
 #[test]
+fn busy_switch_keeps_its_rules_and_tunnels() {
+    let node = Node::new();
+    let _database = start_database(&node);
+    let mut old = start_switch(&node, "exec SWITCH", &[]);
+    ofctl(&node, &["add-flow", "br-ex", "priority=77,actions=drop"]);
+    node.vsctl("add-port br-int peer -- set interface peer type=dummy bfd:enable=true");
+    appctl(&node, &["bfd/set-forwarding", "peer", "true"]);
+
+    let pid = node.pid(VSWITCHD).unwrap();
+    old.signal_pid(pid, Signal::SIGSTOP);
+    let mut hook = spawn_pre_stop(&node, VSWITCHD);
+    std::thread::sleep(BUSY_PERIOD);
+    old.signal_pid(pid, Signal::SIGCONT);
+    assert_eq!(hook.exit_code(), 0);
+    assert_eq!(old.exit_code(), 0);
+
+    let new = start_switch(&node, "exec SWITCH", &[]);
+    new.wait_for_log("bridge br-ex: restored");
+    assert!(ofctl(&node, &["dump-flows", "br-ex"]).contains("priority=77"));
+    wait_until("the tunnel forwards", || {
+        appctl(&node, &["bfd/show"]).contains("Forwarding: true")
+    });
+}
+
+/// The kubelet sends SIGTERM when the hook ends. A script's own `exit` could then override ours.
+#[test]
+fn hook_waits_for_a_busy_daemon_without_hook_start() {
+    let node = Node::new();
+    let mut database = start_database(&node);
+    let pid = find_process(&database, OVSDB).unwrap();
+
+    database.signal_pid(pid, Signal::SIGSTOP);
+    let mut hook = spawn_pre_stop(&node, OVSDB);
+    std::thread::sleep(BUSY_PERIOD);
+    assert!(hook.is_running(), "{}", hook.log());
+
+    database.signal_pid(pid, Signal::SIGCONT);
+    assert_eq!(hook.exit_code(), 0);
+    assert_eq!(database.exit_code(), 0);
+}
+
+#[test]
+fn stops_a_daemon_in_another_cgroup() {
+    let mount = run(Command::new("findmnt").args(["-fn", "-t", "cgroup2", "-o", "TARGET"]));
+    let cgroup = tempfile::tempdir_in(mount.trim()).unwrap();
+    let node = Node::new();
+    let _database = start_database(&node);
+    let mut container = start_switch(&node, "exec SWITCH", &[]);
+    let pid = node.pid(VSWITCHD).unwrap();
+    std::fs::write(cgroup.path().join("cgroup.procs"), pid.to_string()).unwrap();
+
+    pre_stop(&node, VSWITCHD);
+    assert_eq!(container.exit_code(), 0);
+    std::fs::remove_dir(cgroup.path()).unwrap();
+}
+
+#[test]
+fn flag_is_removed_from_a_database_that_exits_with_the_switch() {
+    let node = Node::new();
+    let mut database = start_database(&node);
+    let pid = find_process(&database, OVSDB).unwrap();
+    let mut container = start_switch(&node, &format!("SWITCH; kill -KILL {pid}"), &[]);
+    assert_eq!(flag(&node), IS_SET);
+
+    pre_stop(&node, VSWITCHD);
+    assert_eq!(container.exit_code(), 0);
+    wait_until("the database has exited", || !database.is_running());
+    let _database = node.pod("next").run_as_pid_1(DATABASE);
+    node.configure("unix:/nonexistent");
+    assert_eq!(flag(&node), "");
+}
+
+#[test]
 fn flag_is_removed_without_an_agent() {
     let node = Node::new();
     let _database = start_database(&node);
@@ -81,6 +166,24 @@ fn flag_is_removed_without_an_agent() {
     let container = start_switch(&node, "exec SWITCH", &[Timer::new("WATCHDOG_TIMEOUT", 500)]);
     container.wait_for_end_of_restart();
     assert_eq!(flag(&node), "");
+}
+
+#[test]
+fn command_may_start_the_database_itself() {
+    let node = Node::new();
+    let mut database = start_database(&node);
+    pre_stop(&node, OVSDB);
+    assert_eq!(database.exit_code(), 0);
+
+    let script = format!("{DATABASE} & {SWITCH}");
+    let timers = [Timer::new("WATCHDOG_TIMEOUT", 500)];
+    let mut container = node
+        .pod("theirs")
+        .start_external(VSWITCHD, &script, &timers);
+    container.wait_for_log("set flow-restore-wait");
+    container.wait_for_end_of_restart();
+    assert_eq!(flag(&node), "");
+    assert_eq!(container.terminate(), 0);
 }
 
 #[test]

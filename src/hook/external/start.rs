@@ -6,25 +6,19 @@
 use std::ffi::OsString;
 use std::fs::File;
 use std::pin::pin;
-use std::process::{ExitCode, ExitStatus};
+use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use futures::StreamExt;
 use futures::future::maybe_done;
 use nix::net::if_::if_nametoindex;
 use nix::sys::signal::{Signal, killpg};
-use nix::unistd::Pid;
 use ovn_chassis_runtime::ops::Shutdown;
-use ovn_chassis_runtime::ops::one_thread::sleep_until;
-use signal_hook::consts::SIGCHLD;
-use signal_hook_tokio::Signals;
 use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
 
-use super::stop::{Process, prepare_database, remove_flow_restore_wait};
-use crate::hook::supervise::{STOP_TIMEOUT, check_warm_restart, exit_code, reap_orphans};
-use crate::hook::tunnels::TunnelOverrides;
+use super::stop::{Process, prepare_database};
+use crate::hook::supervise::{STOP_TIMEOUT, exit_code, pid_of, wait_for_child};
 use crate::host::daemon::Daemon;
 use crate::host::lock::{LOCK_POLL_INTERVAL, poll};
 use crate::host::pod::Node;
@@ -34,6 +28,7 @@ use crate::ovs::tunnels::remove_all_overrides;
 /// How long the command is delayed for a database that does not answer. The command itself may be
 /// what starts it, as with `ovs-ctl`. The preparation then goes on beside it.
 const DATABASE_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs `command` until it exits or SIGTERM arrives, and returns the container's exit code.
 pub(in crate::hook) async fn run(
@@ -44,16 +39,22 @@ pub(in crate::hook) async fn run(
 ) -> anyhow::Result<ExitCode> {
     let mut daemon_lock = None;
     let mut child = None;
-    let result = tokio::select! {
+    let started = tokio::select! {
         biased;
         () = shutdown.requested() => Ok(None),
-        status = supervise(node, daemon, command, &mut daemon_lock, &mut child) => status.map(Some),
+        child = start(node, daemon, command, &mut daemon_lock, &mut child) => child.map(Some),
+    };
+    let is_switch = daemon == Daemon::OvsVswitchd;
+    let result = match started {
+        Ok(Some(child)) => wait_for_child(node, is_switch, child, shutdown.requested()).await,
+        Ok(None) => Ok(None),
+        Err(error) => Err(error),
     };
 
     if matches!(result, Ok(None)) {
         stop_daemon(node, daemon).await;
     }
-    if daemon == Daemon::OvsVswitchd && daemon_lock.is_some() {
+    if is_switch && daemon_lock.is_some() {
         abandon_warm_restart(node).await;
     }
 
@@ -65,84 +66,74 @@ pub(in crate::hook) async fn run(
     Ok(ExitCode::SUCCESS)
 }
 
-/// Starts the command and waits for it. The caller keeps `daemon_lock` and `child`, so that it can
-/// cancel this at any point and clean up.
-async fn supervise(
+/// Begins the warm restart, and starts the command. The caller keeps `daemon_lock` and `child`, so
+/// that it can cancel this at any point and clean up.
+async fn start<'a>(
     node: &Node,
     daemon: Daemon,
     command: &[OsString],
     daemon_lock: &mut Option<File>,
-    child: &mut Option<Child>,
-) -> anyhow::Result<ExitStatus> {
-    let (program, arguments) = command
-        .split_first()
-        .context("--external needs the container's command after `--`")?;
-    let mut sigchld = Signals::new([SIGCHLD]).context("cannot install the SIGCHLD handler")?;
+    child: &'a mut Option<Child>,
+) -> anyhow::Result<&'a mut Child> {
+    if daemon == Daemon::OvsdbServer {
+        return Ok(child.insert(spawn(command)?));
+    }
 
-    let mut preparation = pin!(maybe_done(prepare(node, daemon, daemon_lock)));
-    if timeout(DATABASE_TIMEOUT, &mut preparation).await.is_err() {
+    let mut waiting = pin!(maybe_done(wait_for_node(node, daemon, daemon_lock)));
+    if timeout(DATABASE_TIMEOUT, &mut waiting).await.is_err() {
         let socket = node.dirs.db_socket();
         tracing::warn!(
             "{daemon}: {} does not answer, or the previous daemon still runs; starting anyway",
             socket.display()
         );
+        let child = child.insert(spawn(command)?);
+        wait_for_child(node, false, child, &mut waiting).await?;
     }
 
-    let spawned = Command::new(program)
+    let prepared = match waiting.take_output() {
+        Some(Ok(())) => begin_warm_restart(node, daemon).await,
+        Some(Err(error)) => Err(error),
+        // The command has already exited.
+        None => Ok(()),
+    };
+    if let Err(error) = prepared {
+        tracing::error!("{daemon}: cannot keep the flows, expect packet loss: {error:#}");
+    }
+    match child {
+        Some(child) => Ok(child),
+        None => Ok(child.insert(spawn(command)?)),
+    }
+}
+
+fn spawn(command: &[OsString]) -> anyhow::Result<Child> {
+    let (program, arguments) = command
+        .split_first()
+        .context("--external needs the container's command after `--`")?;
+    Command::new(program)
         .args(arguments)
         .process_group(0)
         .spawn()
-        .with_context(|| format!("cannot run {}", program.display()))?;
-    let child = child.insert(spawned);
-    let pid = pid_of(child);
-
-    let mut restore = pin!(node.restore_openflow());
-    let mut is_preparing = true;
-    let mut is_restoring = false;
-    let mut next_check = None;
-    let mut overrides = None;
-    loop {
-        tokio::select! {
-            status = child.wait() => return status.context("cannot wait for the command"),
-            () = &mut preparation, if is_preparing => {
-                is_preparing = false;
-                if let Some(Err(error)) = preparation.as_mut().take_output() {
-                    tracing::error!("{daemon}: cannot keep the flows, expect packet loss: {error:#}");
-                }
-                is_restoring = daemon == Daemon::OvsVswitchd;
-                next_check = is_restoring.then(Instant::now);
-            }
-            () = &mut restore, if is_restoring => is_restoring = false,
-            // The restore runs child processes, whose exit status this would take.
-            _ = sigchld.next(), if !is_restoring => reap_orphans(pid),
-            () = sleep_until(next_check) => {
-                let overrides = overrides.get_or_insert_with(|| TunnelOverrides::load(node));
-                let delay = check_warm_restart(node, overrides).await;
-                next_check = delay.map(|delay| Instant::now() + delay);
-            }
-        }
-    }
+        .with_context(|| format!("cannot run {}", program.display()))
 }
 
-fn pid_of(child: &Child) -> Option<i32> {
-    child.id()?.try_into().ok()
-}
-
-/// Waits for the previous daemon to exit and for the database, and then begins the warm restart.
-async fn prepare(node: &Node, daemon: Daemon, lock: &mut Option<File>) -> anyhow::Result<()> {
-    if daemon == Daemon::OvsdbServer {
-        return Ok(());
-    }
+/// Takes the daemon's lock, and waits for the previous daemon to exit and for the database.
+async fn wait_for_node(node: &Node, daemon: Daemon, lock: &mut Option<File>) -> anyhow::Result<()> {
     let taken = poll(|| node.state_dir.try_lock_daemon(daemon)).await;
     *lock = Some(taken.context("mount the host's /run/ovn-chassis, and run as root")?);
 
+    // Poll quickly at first: a script may start the switch right after the database.
+    let since = Instant::now();
+    let interval = || (since.elapsed() / 1000).clamp(LOCK_POLL_INTERVAL, MAX_POLL_INTERVAL);
     while node.is_running(daemon) {
-        sleep(LOCK_POLL_INTERVAL).await;
+        sleep(interval()).await;
     }
     while uses_kernel_datapath(&node.dirs).await.is_err() {
-        sleep(LOCK_POLL_INTERVAL).await;
+        sleep(interval()).await;
     }
+    Ok(())
+}
 
+async fn begin_warm_restart(node: &Node, daemon: Daemon) -> anyhow::Result<()> {
     if daemon == Daemon::OvnController {
         return Ok(node.begin_flow_install().await?);
     }
@@ -151,15 +142,13 @@ async fn prepare(node: &Node, daemon: Daemon, lock: &mut Option<File>) -> anyhow
         // After a boot there are no flows to keep, and the host may need a bridge to reach OVN.
         return node.release_flows(false).await;
     }
-    if node.hold_flows().await? {
-        tracing::info!("set flow-restore-wait until ovn-controller installs its flows");
-    }
+    node.hold_flows().await;
     Ok(())
 }
 
 /// Undoes what is left of a warm restart.
 async fn abandon_warm_restart(node: &Node) {
-    remove_flow_restore_wait(node).await;
+    node.cancel_flow_hold().await;
     // This fails unless the command has left the daemon running in the background.
     let _ = remove_all_overrides(&Daemon::OvsVswitchd.control_socket(&node.dirs)).await;
 }
@@ -181,7 +170,7 @@ async fn stop_daemon(node: &Node, daemon: Daemon) {
 
 /// Signals the whole process group, because a shell does not pass signals on.
 async fn stop_command(mut child: Child) {
-    let Some(group) = pid_of(&child).map(Pid::from_raw) else {
+    let Some(group) = pid_of(&child) else {
         return;
     };
     // These calls fail if the processes have exited.

@@ -141,16 +141,13 @@ async fn prepare_switch(node: &Node, move_timeout: Duration, stop_timeout: Durat
     };
 
     let _request = gateway::move_ports(node, move_timeout).await;
-    let reply = daemon.call(&node.dirs, "version", EXIT_CALL_TIMEOUT).await;
-    if reply.is_ok()
-        && let Err(error) = save_switch_state(node, stop_timeout).await
-    {
+    if let Err(error) = save_switch_state(node, stop_timeout).await {
         tracing::warn!("{daemon}: cannot save its state: {error}");
     }
 
     // A database in this container has no hook of its own, and may exit together with the switch.
     if let Ok(Some(_)) = Process::find(&node.dirs, Daemon::OvsdbServer).await {
-        remove_flow_restore_wait(node).await;
+        node.cancel_flow_hold().await;
     }
 }
 
@@ -158,21 +155,12 @@ async fn prepare_switch(node: &Node, move_timeout: Duration, stop_timeout: Durat
 /// this is the last chance to remove `flow-restore-wait`.
 pub(super) async fn prepare_database(node: &Node) {
     gateway::wait_for_switch(node).await;
-    remove_flow_restore_wait(node).await;
+    node.cancel_flow_hold().await;
 
     // That fails unless this container runs as root. The entrypoint of ovs-vswitchd does it too.
     if node.read_flow_hold().is_some() {
         let changes = Changes::watch(&node.state_dir);
         let is_removed = || Ok(node.read_flow_hold().is_none());
         let _ = changes.wait_until(HOOK_START_TIMEOUT, is_removed).await;
-    }
-}
-
-/// Ends a warm restart that is still waiting for flows. Nothing of ours may run on the node again.
-pub(super) async fn remove_flow_restore_wait(node: &Node) {
-    if node.read_flow_hold().is_some()
-        && let Err(error) = node.release_flows(false).await
-    {
-        tracing::error!("flow-restore-wait may still be set: {error}");
     }
 }
