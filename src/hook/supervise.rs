@@ -108,6 +108,8 @@ pub(super) async fn wait_for_child(
     let mut overrides = None;
     loop {
         tokio::select! {
+            // Restore nothing for a child that has already exited.
+            biased;
             status = child.wait() => return status.map(Some).context("cannot wait for the daemon"),
             () = &mut interrupt => return Ok(None),
             () = &mut restore, if is_restoring => is_restoring = false,
