@@ -208,6 +208,9 @@ impl Server {
         poll_until("the TCP port", STARTUP_TIMEOUT, || {
             TcpStream::connect(self.address())
         });
+        poll_until("the control socket", STARTUP_TIMEOUT, || {
+            UnixStream::connect(self.control_path())
+        });
     }
 
     /// Kills the process, if it is running, and waits for it to exit.
