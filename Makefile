@@ -16,8 +16,8 @@ RUN_BENCHMARK = $(CARGO_BENCHMARK) --test process -- --ignored --nocapture
 SCRIPTS = $(shell git grep -lE '^.!/.*(bash|sh)$$' -- .ci benches hooks release tests ':!*.rs' ':!*.md')
 
 .PHONY: help demo test test-smoke test-full test-unit test-integration test-e2e test-neutron chaos \
-	model model-large fuzz bench bench-handover bench-transfer bench-packet-loss bench-memory scale \
-	lint golden release pin packages tools image lab-up lab-down lab-kubectl
+	model model-large fuzz bench bench-handover bench-transfer bench-moves bench-packet-loss \
+	bench-memory scale lint golden release pin packages tools image lab-up lab-down lab-kubectl
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "%-18s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -65,7 +65,7 @@ fuzz: packages ## Fuzz each parser of foreign input within 1 GiB of memory (DURA
 bench: packages tools ## Compare the duration of a drain with ovn-nbctl and ovn-sbctl
 	tests/lab/optimized-cargo bench --bench database
 	tests/lab/build-binary
-	$(RUN_BENCHMARK) --test-threads=1 drain_latency::
+	$(RUN_BENCHMARK) drain_latency::
 
 bench-handover: packages tools ## Measure the time without new flows (FLOWS=, TUNNELS=)
 	tests/lab/build-binary
@@ -76,6 +76,9 @@ bench-transfer: packages tools ## Measure a transfer of 100,000 connections betw
 	tests/lab/build-binary
 	source tests/lab/settings.bash && \
 		$(CARGO_BENCHMARK) --test agent -- --ignored --nocapture --test-threads=1 transfers::
+
+bench-moves: ## Measure gateway moves without an emulator (ROUTERS='10 300'; see benches/moves/run)
+	@benches/moves/run
 
 bench-packet-loss: ## Measure packet loss (EVENTS=, STRATEGIES=, IMAGES=, N=3)
 	@benches/packet-loss/run

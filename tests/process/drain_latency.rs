@@ -1,17 +1,14 @@
 //! Measures the time from removing the gateway label to `gatewayEvacuated: true`.
 //!
-//! `make bench` runs these benchmarks. They report latencies and assert none.
+//! `make bench` runs this benchmark. It reports latencies and asserts none.
 
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use test_support::central::Topology;
 use test_support::kube_api::{OVN_CHASSIS, resource_version};
+use test_support::repository_root;
 use test_support::world::{GATEWAY_LABEL, World, find_node_status};
-use test_support::{poll_until_true, repository_root};
-
-use crate::chaos::cluster::Cluster;
-use crate::chaos::topology::NODES;
 
 const NAME: &str = "label-to-evacuated";
 const NODE: &str = "bench-a";
@@ -19,92 +16,6 @@ const PORTS: usize = 20;
 const DEFAULT_DRAINS: usize = 200;
 /// How long a removal of rows that the controller has already started gets to commit.
 const COMMIT_DELAY: Duration = Duration::from_millis(20);
-/// The number of ports that are active on the gateway in [`paced_drain`].
-const ROUTERS: usize = 300;
-const MOVE_TIMEOUT: Duration = Duration::from_secs(900);
-
-/// Drains a gateway that hosts ports, with real daemons. The baseline moves all ports in one
-/// transaction, which is faster but interrupts each of them for the whole time.
-#[test]
-#[ignore = "benchmark: run `make bench`"]
-fn paced_drain() {
-    let mut cluster = Cluster::start();
-    poll_until_true("the pods", MOVE_TIMEOUT, || {
-        cluster.supervise();
-        cluster
-            .machines
-            .values()
-            .all(|machine| machine.is_running())
-    });
-    let world = &cluster.world;
-    let [active, standby, _] = NODES.map(|node| {
-        world.wait_gateway(node);
-        world.recorded_system_id(node)
-    });
-    world.central.northbound.raise_election_timer();
-    world.central.southbound.raise_election_timer();
-    create_routers(world, &active, &standby);
-    wait_for_ports(world, &active);
-
-    let started = Instant::now();
-    for_each_router(world, |n| {
-        format!("lrp-set-gateway-chassis gw{n} {active} 0")
-    });
-    wait_for_ports(world, &standby);
-    let baseline = started.elapsed().as_secs_f64();
-    for_each_router(world, |n| {
-        format!("lrp-set-gateway-chassis gw{n} {active} 30")
-    });
-    wait_for_ports(world, &active);
-
-    let started = Instant::now();
-    world.label(NODES[0], &[(GATEWAY_LABEL, None)]);
-    poll_until_true("the evacuation", MOVE_TIMEOUT, || {
-        is_evacuated(&world.chassis_object(), NODES[0])
-    });
-    let paced = started.elapsed().as_secs_f64();
-    wait_for_ports(world, &standby);
-
-    println!("drain of {ROUTERS} active ports: {paced:.1} s, in one transaction: {baseline:.1} s");
-    save_result(json!({"name": "paced-drain", "ours_s": paced, "baseline_s": baseline}));
-}
-
-/// Runs one `ovn-nbctl` command for each router, all in one transaction.
-fn for_each_router(world: &World, command: impl Fn(usize) -> String) {
-    let commands = Vec::from_iter((0..ROUTERS).map(command)).join(" -- ");
-    let arguments = Vec::from_iter(commands.split_whitespace());
-    world.central.nbctl(&arguments);
-}
-
-/// Creates routers with an SNAT rule and a gateway port on the provider network.
-fn create_routers(world: &World, active: &str, standby: &str) {
-    for_each_router(world, |n| {
-        let [high, low] = u16::try_from(n).unwrap().to_be_bytes();
-        let address = format!("100.65.{high}.{low}");
-        format!(
-            "lr-add r{n} -- set Logical_Router r{n} options:dynamic_neigh_routers=true -- \
-             lrp-add r{n} gw{n} 02:00:00:01:{high:02x}:{low:02x} {address}/10 -- \
-             lsp-add provider to-r{n} -- lsp-set-type to-r{n} router -- \
-             lsp-set-options to-r{n} router-port=gw{n} -- \
-             lr-nat-add r{n} snat {address} 10.0.0.0/24 -- \
-             lrp-set-gateway-chassis gw{n} {active} 30 -- lrp-set-gateway-chassis gw{n} {standby} 20"
-        )
-    });
-}
-
-/// Waits until the chassis hosts the ports of all routers, and has installed their flows.
-fn wait_for_ports(world: &World, id: &str) {
-    let find = |table: &str, column: &str, condition: &[&str]| {
-        let command = ["--bare", "--columns", column, "find", table];
-        world.central.sbctl(&[&command, condition].concat())
-    };
-    poll_until_true("the ports", MOVE_TIMEOUT, || {
-        let uuid = find("Chassis", "_uuid", &[&format!("name={id}")]);
-        let chassis = format!("chassis=[{}]", uuid.trim());
-        let ports = find("Port_Binding", "logical_port", &[&chassis, "up=true"]);
-        ports.matches("cr-gw").count() == ROUTERS
-    });
-}
 
 /// Drains a gateway whose ports are all active elsewhere, so that none has to move.
 #[test]

@@ -196,22 +196,6 @@ impl Database {
         })
     }
 
-    /// Raises the Raft election timer from 1 s to 16 s, as a large cloud needs to keep its leader.
-    pub fn raise_election_timer(&self) {
-        // ovsdb-server(1): each change may at most double the timer.
-        for milliseconds in ["2000", "4000", "8000", "16000"] {
-            poll_until("a longer election timer", ELECTION_TIMEOUT, || {
-                let mut command = Command::new("ovs-appctl");
-                command
-                    .arg("-t")
-                    .arg(&self.members[self.leader()].control)
-                    .arg("cluster/change-election-timer")
-                    .args([self.schema.database(), milliseconds]);
-                run(&mut command, Duration::from_secs(5))
-            });
-        }
-    }
-
     /// Returns the indexes of all members except the leader.
     pub fn followers(&self) -> Vec<usize> {
         let leader = self.leader();

@@ -1,0 +1,118 @@
+"""Measures moves of gateway ports. Start it with `run`, which creates its namespaces.
+
+Columns, in seconds where they are times:
+  duration   until the command has ended and every chassis has its new flows
+  outbound   the longest time between two replies in any flow through SNAT
+  inbound    the same for the floating IPs of routers that send nothing by themselves
+  idle       the longest such time before the move, which is the resolution of the other two
+  batches    transactions that changed priorities
+  measured   those that moved a router with traffic
+"""
+
+import argparse
+import signal
+import sys
+import time
+from pathlib import Path
+
+import cluster
+from cloud import ACTIVE_PRIORITY, Cloud
+from hosts import hide_namespaces, wait_until
+from traffic import Traffic
+
+# ovn-controller often recomputes its flows after a move, and sends gratuitous ARPs.
+AFTER_SECONDS = 10
+# Together with the above, this covers the hold-down time of a parked gateway.
+IDLE_SECONDS = 5
+DIRECTIONS = "outbound", "inbound"
+ROW = "{:16} {:5} {:>9} {:>9} {:>9} {:>6} {:>8} {:>9}"
+
+
+def move_in_one_transaction(cloud, _binary, is_return):
+    priority = ACTIVE_PRIORITY if is_return else 0
+    cloud.nbctl(*(router.plan_priority(cloud.gateways[0], priority) for router in cloud.routers))
+
+
+def move_with_ovn_chassis(cloud, binary, is_return):
+    command = "unpark" if is_return else "park"
+    cloud.central.run(f"{binary} {command} {cloud.gateways[0].name} --timeout=0")
+
+
+STRATEGIES = {"one-transaction": move_in_one_transaction, "ovn-chassis": move_with_ovn_chassis}
+
+
+def wait_for_ports(cloud, gateways):
+    """Waits until these gateways have all ports, and every chassis has the flows for that."""
+    cloud.wait_for_flows()
+    wait_until("the ports", lambda: sum(map(cloud.count_ports, gateways)) == len(cloud.routers))
+    cloud.wait_for_flows()
+
+
+def measure(cloud, traffic, binary, strategy, is_return):
+    time.sleep(IDLE_SECONDS)
+    start = time.time()
+    STRATEGIES[strategy](cloud, binary, is_return)
+    wait_for_ports(cloud, cloud.gateways[:1] if is_return else cloud.gateways[1:])
+    duration = time.time() - start
+
+    time.sleep(AFTER_SECONDS)
+    wait_until("all traffic to resume", traffic.is_steady)
+    end = time.time()
+
+    gaps = [traffic.longest_gap(direction, start, end) for direction in DIRECTIONS]
+    idle = max(traffic.longest_gap(d, start - IDLE_SECONDS, start) for d in DIRECTIONS)
+    batches = cloud.read_batches()
+    return ROW.format(
+        strategy,
+        "back" if is_return else "away",
+        f"{duration:.1f}",
+        *(f"{gap:.2f}" for gap in (*gaps, idle)),
+        len(batches),
+        sum(map(traffic.covers, batches)),
+    )
+
+
+def parse_arguments():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--directory", type=Path, required=True)
+    parser.add_argument("--binary", required=True)
+    parser.add_argument("--routers", type=int, required=True)
+    parser.add_argument("--successors", type=int, choices=range(1, 10), required=True)
+    parser.add_argument("--repetitions", type=int, required=True)
+    parser.add_argument("strategies", nargs="+", choices=STRATEGIES)
+    arguments = parser.parse_args()
+    if arguments.routers < 2:
+        parser.error("at least two routers are needed, one for each direction of the traffic")
+    return arguments
+
+
+def main():
+    arguments = parse_arguments()
+    sys.stdout.reconfigure(line_buffering=True)
+    # The first process of a PID namespace ignores the signals that it does not handle.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
+    hide_namespaces()
+
+    cloud = Cloud(arguments.directory, arguments.routers, arguments.successors)
+    traffic = Traffic(cloud)
+    wait_for_ports(cloud, cloud.gateways[:1])
+    traffic.start()
+    wait_until("traffic in all flows", traffic.is_steady)
+    # The baseline shares the processors with these processes too.
+    cluster.install(cloud, arguments.binary)
+    time.sleep(AFTER_SECONDS)
+
+    version = cloud.central.run("ovn-controller --version").split()[1]
+    print(f"\nOVN {version}, {arguments.routers} routers, {arguments.successors} successors")
+    print("Userspace datapath, bfd-mult=60, no transfer of connections")
+    print(ROW.format("strategy", "move", "duration", *DIRECTIONS, "idle", "batches", "measured"))
+    for strategy in arguments.strategies * arguments.repetitions:
+        for is_return in False, True:
+            print(measure(cloud, traffic, arguments.binary, strategy, is_return))
+
+
+if __name__ == "__main__":
+    try:
+        main()
+    except RuntimeError as error:
+        sys.exit(str(error))
