@@ -9,7 +9,6 @@
 )]
 
 mod agent_rbac;
-mod batched_moves;
 mod central_ref;
 mod certificate_rotation;
 mod certificates;
@@ -49,6 +48,7 @@ mod node_ownership;
 mod node_removal;
 mod node_settings;
 mod ovn_versions;
+mod paced_moves;
 mod placement;
 mod pod_status;
 mod raft;

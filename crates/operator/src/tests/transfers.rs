@@ -4,14 +4,11 @@ use ovn_chassis_api::{NodePhase, TransferAction, TransferProblem, TransferSummar
 use rstest::rstest;
 
 use super::connections::{CONNECT_SECONDS, enable};
+use super::leader::BUDGET_SECONDS;
 use super::world::{Fault, Request};
 use super::{Event, Simulation, invariants};
 
-/// How long the guide waits for a drain.
-const DRAIN_SECONDS: i64 = 300;
-/// How much time a move may lose in transfers that break off.
-const LOST_SECONDS: i64 = 60;
-/// The longest wait for one transfer after that.
+/// The longest wait for one transfer, if its batch has only a small share of the budget.
 const LIMIT_SECONDS: i64 = 15;
 /// Until the next barrier has been passed, and the agents have seen the next transfer.
 const BARRIER_SECONDS: i64 = 3;
@@ -39,7 +36,7 @@ impl Simulation {
             self.wait(1);
             check(self);
             assert!(
-                self.world.second < start + DRAIN_SECONDS,
+                self.world.second < start + 2 * BUDGET_SECONDS,
                 "{request:?} is stuck"
             );
         }
@@ -52,7 +49,9 @@ impl Simulation {
 
     fn park_until_first_batch(&mut self) {
         self.apply(&Event::Ask(0, Request::Park));
-        self.wait_for_batch(0, 1);
+        while self.world.choice(0) != Some(1) {
+            self.wait(1);
+        }
     }
 
     fn oldest_missing(&self) -> Option<i64> {
@@ -73,7 +72,7 @@ impl Simulation {
 #[rstest]
 #[case::several_successors(Simulation::default(), &[0])]
 #[case::two_moves_to_one_successor(Simulation::with_ports(&[&[0, 1][..], &[2, 1]].repeat(9)), &[0, 2])]
-#[case::slow_successor(Simulation::with_slow_successor(), &[0])]
+#[case::end_of_the_budget(Simulation::with_slow_successor(), &[0])]
 fn connections_arrive_before_their_ports(#[case] simulation: Simulation, #[case] nodes: &[usize]) {
     let mut simulation = simulation.with_transfers();
     for (request, phase) in [
@@ -82,7 +81,7 @@ fn connections_arrive_before_their_ports(#[case] simulation: Simulation, #[case]
         (Request::RemoveLabel, NodePhase::Evacuated),
     ] {
         let start = simulation.world.second;
-        simulation.request(nodes, request, phase, |simulation| {
+        let duration = simulation.request(nodes, request, phase, |simulation| {
             assert!(
                 simulation
                     .oldest_missing()
@@ -92,6 +91,7 @@ fn connections_arrive_before_their_ports(#[case] simulation: Simulation, #[case]
 
         assert_eq!(simulation.oldest_missing(), None, "{request:?}");
         assert_eq!(simulation.problems(nodes[0]), []);
+        assert!(duration <= BUDGET_SECONDS + 2 * LIMIT_SECONDS, "{duration}");
     }
     invariants::check_converged(&simulation.world).unwrap();
 }
@@ -116,19 +116,19 @@ fn connections_follow_an_unclaimed_port() {
 #[case::unreachable(
     |s: &mut Simulation| s.connections.is_blocked = true,
     TransferProblem::Unreachable,
-    (LOST_SECONDS / CONNECT_SECONDS + 1) * (CONNECT_SECONDS + BARRIER_SECONDS)
+    2 * (CONNECT_SECONDS + BARRIER_SECONDS)
 )]
 #[case::slow(
     |s: &mut Simulation| s.connections.duration = 3600,
     TransferProblem::TimedOut,
-    LOST_SECONDS + LIMIT_SECONDS + 3 * BARRIER_SECONDS
+    2 * (LIMIT_SECONDS + BARRIER_SECONDS)
 )]
 #[case::stuck(
     |s: &mut Simulation| s.connections.is_stuck = true,
     TransferProblem::TimedOut,
-    LOST_SECONDS + LIMIT_SECONDS + 3 * BARRIER_SECONDS
+    2 * (LIMIT_SECONDS + BARRIER_SECONDS)
 )]
-fn failing_peer_delays_a_move_for_a_limited_time(
+fn failing_peer_delays_a_move_at_most_twice(
     #[case] fail: fn(&mut Simulation),
     #[case] problem: TransferProblem,
     #[case] max_delay: i64,
@@ -143,42 +143,54 @@ fn failing_peer_delays_a_move_for_a_limited_time(
     assert_eq!(simulation.problems(0), [problem]);
 }
 
+#[test]
+fn slow_transfers_fit_into_the_budget() {
+    let mut simulation = Simulation::with_ports(&[&[0, 1][..]; 100]).with_transfers();
+    simulation.connections.duration = 11;
+
+    let duration = simulation.park();
+    assert!(duration <= BUDGET_SECONDS + 2 * LIMIT_SECONDS, "{duration}");
+    assert_eq!(simulation.oldest_missing(), None);
+}
+
 #[rstest]
-#[case::few_routers(3, 50)]
-#[case::many_routers(100, 10)]
-fn slow_transfers_complete(#[case] routers: usize, #[case] seconds: i64) {
+#[case::one_router(1, 80)]
+#[case::few_routers(3, 30)]
+fn large_tables_may_use_the_budget(#[case] routers: usize, #[case] seconds: i64) {
     let mut simulation = Simulation::with_ports(&[&[0, 1][..]].repeat(routers)).with_transfers();
     simulation.connections.duration = seconds;
 
-    simulation.park();
+    assert!(simulation.park() <= BUDGET_SECONDS);
     assert_eq!(simulation.problems(0), []);
     assert_eq!(simulation.oldest_missing(), None);
 }
 
-#[test]
-fn unreachable_peer_in_one_batch_does_not_end_the_transfers() {
-    let mut simulation = Simulation::with_ports(&[&[0, 1][..]; 9]).with_transfers();
-    simulation.connections.is_blocked = true;
-    simulation.park_until_first_batch();
-    simulation.wait(CONNECT_SECONDS + BARRIER_SECONDS);
-    simulation.connections.is_blocked = false;
+#[rstest]
+fn endless_transfers_end_with_the_budget(#[values(1, 2, 9)] routers: usize) {
+    let mut simulation = Simulation::with_ports(&[&[0, 1][..]].repeat(routers)).with_transfers();
+    simulation.connections.duration = 3600;
 
-    simulation.park();
-    assert_eq!(simulation.problems(0), [TransferProblem::Unreachable]);
-    assert!(simulation.summary(0).transferred > 0);
+    assert!(simulation.park() <= BUDGET_SECONDS);
+    assert_eq!(simulation.problems(0), [TransferProblem::TimedOut]);
 }
 
+/// The stored budget ends when the last port is claimed. The second pass starts once that is up.
 #[test]
-fn successor_that_stalls_in_every_transfer_still_gets_the_ports() {
+fn last_pass_gets_no_new_budget() {
     let mut simulation = Simulation::with_ports(&[&[0, 1]]).with_transfers();
-    simulation.connections.duration = 20;
-    simulation.apply(&Event::Ask(0, Request::Park));
-    for _ in 0..10 {
-        simulation.wait(15);
-        simulation.apply(&Event::Fail(1, Fault::Hung, 5));
+    let start = simulation.world.second;
+    simulation.connections.duration = BUDGET_SECONDS / 3;
+    simulation.park_until_first_batch();
+    simulation.connections.duration = 3600;
+    for is_up in [false, true] {
+        simulation.world.databases.set_binding(0, Some(1), is_up);
+        simulation.world.has_changed = true;
+        simulation.wait(2);
     }
 
-    assert_eq!(simulation.count_ports(1), 1);
+    simulation.park();
+    let duration = simulation.world.second - start;
+    assert!(duration <= BUDGET_SECONDS + LIMIT_SECONDS, "{duration}");
     assert_eq!(simulation.problems(0), [TransferProblem::TimedOut]);
 }
 
@@ -190,7 +202,7 @@ fn silent_successor_is_replaced_before_its_transfer_times_out() {
     simulation.wait(4);
     simulation.apply(&Event::Fail(1, Fault::Silent, 3600));
 
-    simulation.wait(60);
+    simulation.wait(BUDGET_SECONDS / 4);
     assert_eq!(simulation.count_ports(2), 1);
     assert_eq!(simulation.oldest_missing(), None);
 }
@@ -290,7 +302,7 @@ fn successor_that_falls_silent_in_a_transfer_gets_no_ports() {
     simulation.apply(&Event::Fail(1, Fault::Silent, 3600));
     simulation.apply(&Event::Fail(1, Fault::Uplink, 3600));
 
-    simulation.wait(DRAIN_SECONDS);
+    simulation.wait(BUDGET_SECONDS);
     assert_eq!(simulation.count_ports(0), 1);
 }
 
