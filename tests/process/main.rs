@@ -9,6 +9,7 @@
 )]
 
 mod agent_rbac;
+mod batched_moves;
 mod central_ref;
 mod certificate_rotation;
 mod certificates;
@@ -48,7 +49,6 @@ mod node_ownership;
 mod node_removal;
 mod node_settings;
 mod ovn_versions;
-mod paced_moves;
 mod placement;
 mod pod_status;
 mod raft;

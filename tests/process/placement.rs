@@ -8,6 +8,7 @@ use test_support::central::Topology;
 use test_support::world::{DEFAULT_TIMEOUT, World};
 use test_support::{poll_until, poll_until_true, timers};
 
+use crate::batched_moves::{PORTS, gateways};
 use crate::cli::{assert_command, assert_exit, spawn_in_namespace};
 use crate::cordon::{PARK_ANNOTATION, annotate, wait_for_phase, wait_for_reason};
 use crate::failover::{condition, report};
@@ -16,7 +17,6 @@ use crate::gateways::{
 };
 use crate::make_before_break::{move_ports, priorities, wait_preferred, wait_restored};
 use crate::monitoring::scrape;
-use crate::paced_moves::{PORTS, gateways};
 
 /// Reports a healthy node, except for one condition.
 fn report_with(world: &World, node: &str, changed: Value) {

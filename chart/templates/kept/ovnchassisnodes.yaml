@@ -793,24 +793,6 @@ spec:
                       the rest of the agent's report is stale.
                     format: int64
                     type: integer
-                  moveBudget:
-                    description: The time that the current move may take.
-                    properties:
-                      deadline:
-                        description: >-
-                          When the ports that are left move together. Each pause postpones it once the
-                          pause ends.
-                        format: date-time
-                        type: string
-                      pauseTime:
-                        description: |-
-                          Since when the move has been blocked, or has waited for another gateway, a database or
-                          `ovn-northd`. Unset while it proceeds.
-                        format: date-time
-                        type: string
-                    required:
-                    - deadline
-                    type: object
                   parking:
                     description: Set while the node must not host gateway ports.
                     properties:

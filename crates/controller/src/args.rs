@@ -30,8 +30,7 @@ pub struct ControllerArgs {
     /// the pull policy and pull secrets.
     #[arg(long)]
     pub image: Option<String>,
-    /// Seconds without progress until a Job fails. A planned move of gateway ports may take four
-    /// fifths of this time.
+    /// Seconds without progress until a Job fails.
     #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(i64).range(1..=86_400))]
     pub job_deadline_seconds: i64,
     /// Seconds that a drain waits for an unresponsive agent, or for the gateway ports of a deleted
@@ -49,11 +48,6 @@ pub struct ControllerArgs {
 impl ControllerArgs {
     pub(super) fn job_deadline(&self) -> Duration {
         Duration::from_secs(self.job_deadline_seconds.unsigned_abs())
-    }
-
-    /// The rest of the deadline is for the last batch, and for the other phases of a drain.
-    pub(super) fn move_budget(&self) -> Duration {
-        self.job_deadline() * 4 / 5
     }
 
     pub(super) fn lease(&self) -> LeaseSettings {

@@ -27,6 +27,7 @@ use crate::drain::state::NodeState;
 use crate::drain::transactions::TRANSACTION_RETRY_DELAY;
 use crate::drain::{job_sync, jobs, objects, orphan, phase, report, transactions};
 use crate::gateway::cached_cloud::CachedCloud;
+use crate::gateway::cloud::Cloud;
 use crate::gateway::plans::Source;
 use crate::health;
 use crate::identity::hostname;
@@ -353,9 +354,14 @@ impl Iteration<'_> {
     }
 
     /// Asks the agents that the placement waits for to pass a barrier.
-    async fn request_barrier(&mut self) -> Result<()> {
+    async fn request_barrier(&self) -> Result<()> {
+        let cloud = CachedCloud::new(
+            self.ctx,
+            self.observed.chassis_node.owner(),
+            self.observed.now,
+        );
         for id in &self.observed.placement.unasked {
-            let Some(node) = self.ctx.chassis_nodes_with_id(id).into_iter().next() else {
+            let Some(node) = cloud.node(id).map(|node| node.chassis_node) else {
                 continue;
             };
             let number = node.lifecycle().barrier.unwrap_or(0).saturating_add(1);
@@ -364,9 +370,6 @@ impl Iteration<'_> {
                 ..node.lifecycle().clone()
             };
             patch_lifecycle(self.ctx, &node, lifecycle).await?;
-
-            let barrier = &mut self.state.placement.port_move.gate.barrier;
-            barrier.record_request(id.clone(), number, Instant::now());
         }
         Ok(())
     }

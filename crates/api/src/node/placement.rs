@@ -34,8 +34,6 @@ pub struct PlacementStatus {
     /// Set while gateway ports have yet to move from or to the node. No rollout starts a handover
     /// while it is `Running` on any node. `Blocked` means that the move would cut traffic.
     pub port_move: Option<MoveState>,
-    /// The time that the current move may take.
-    pub move_budget: Option<MoveBudget>,
     /// The chassis that did not claim the ports of the current move, and are passed over.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failed_successors: Vec<FailedSuccessor>,
@@ -113,18 +111,6 @@ impl HoldDown {
 pub enum MoveState {
     Running,
     Blocked,
-}
-
-/// The time budget of a move of gateway ports.
-#[skip_serializing_none]
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct MoveBudget {
-    /// When the ports that are left move together. Each pause postpones it once the pause ends.
-    pub deadline: Time,
-    /// Since when the move has been blocked, or has waited for another gateway, a database or
-    /// `ovn-northd`. Unset while it proceeds.
-    pub pause_time: Option<Time>,
 }
 
 /// A chassis that did not claim gateway ports. It is tried again once `request` or `health`

@@ -142,7 +142,9 @@ fn format_moved(observed: &ObservedNode, state: &NodeState) -> String {
         Clearance::Restarts(nodes) => format_list("waiting for the restart of", nodes),
         Clearance::Busy(nodes, _) => format_list("waiting for idle daemons on", nodes),
         _ if placement.is_transferring => "transferring connections".to_owned(),
-        _ if state.placement.port_move.awaits_northd() => "waiting for ovn-northd".to_owned(),
+        _ if state.placement.port_move.claims.awaits_northd() => {
+            "waiting for ovn-northd".to_owned()
+        }
         _ => String::new(),
     };
     let ignored = format_list(

@@ -128,7 +128,7 @@ impl ObservedNode {
         observation.read_objects(Duration::from_secs(ctx.settings.dead_agent_wait_seconds));
         observation.read_placement(&cloud, &assessed, &mut state.placement);
 
-        let progressed_at = state.placement.port_move.progressed_at();
+        let progressed_at = state.placement.port_move.claims.progressed_at();
         state.phase.set_blocked(observation.is_blocked);
         state.phase.record_progress(progressed_at);
         observation

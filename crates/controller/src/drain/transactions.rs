@@ -2,12 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use ovn_chassis_api::lists::format_count;
 use ovn_chassis_api::{LastGateway, NodePhase, OVNChassisNode, ParkingCause};
 use ovn_chassis_ovn::OvnError;
 use ovn_chassis_ovn::southbound::commit_hostname;
 use ovn_chassis_runtime::k8s::Result;
-use ovn_chassis_runtime::k8s::events::{normal, reference, warning};
+use ovn_chassis_runtime::k8s::events::{normal, reference};
 use ovn_chassis_runtime::ops::{fail_point, format_error_chain};
 
 use super::observation::ObservedNode;
@@ -64,9 +63,6 @@ pub async fn run(
             let port_move = &mut state.placement.port_move;
             port_move.record_commit(transaction, Instant::now());
             count_moves(ctx, observed, transaction);
-            if transaction.is_batch() && observed.placement.is_overdue {
-                warn_of_overdue_move(ctx, observed, transaction);
-            }
             if !is_lowering || observed.facts.is_lowered == Some(true) {
                 return Ok(());
             }
@@ -101,19 +97,6 @@ pub async fn run(
     ctx.events
         .publish_later(reference(&*observed.chassis), event);
     Ok(())
-}
-
-fn warn_of_overdue_move(ctx: &Context, observed: &ObservedNode, transaction: &Transaction) {
-    let note = format!(
-        "moving the last {} of node {} together, because the move has used its {}s: raise \
-         --job-deadline-seconds for smaller batches",
-        format_count(transaction.ports().count(), "gateway port"),
-        observed.name,
-        ctx.settings.move_budget().as_secs()
-    );
-    let event = warning("MoveBudgetExhausted", &note);
-    ctx.events
-        .publish_later(reference(&*observed.chassis), event);
 }
 
 fn count_moves(ctx: &Context, observed: &ObservedNode, transaction: &Transaction) {

@@ -1,7 +1,6 @@
 //! The [`Cloud`] of an OVNChassis, as the caches and the database connections show it.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
@@ -133,10 +132,6 @@ impl Cloud for CachedCloud<'_> {
 
     fn networks(&self) -> Option<Arc<PhysicalNetworks>> {
         self.databases.as_ref()?.networks()
-    }
-
-    fn move_budget(&self) -> Duration {
-        self.ctx.settings.move_budget()
     }
 
     fn display_name(&self, id: &SystemId) -> String {

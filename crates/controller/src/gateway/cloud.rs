@@ -1,7 +1,7 @@
 //! What the placement of gateway ports reads: the nodes, and both OVN databases. Pure.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
@@ -61,9 +61,6 @@ pub trait Cloud {
 
     /// The physical network of each gateway port. `None` while they are being fetched.
     fn networks(&self) -> Option<Arc<PhysicalNetworks>>;
-
-    /// How long a planned move may take.
-    fn move_budget(&self) -> Duration;
 
     /// The node name of a chassis, or its system-id if the controller does not manage it.
     fn display_name(&self, id: &SystemId) -> String;

@@ -4,10 +4,15 @@
 //! send to the new one. So a batch waits for restarts, and no rollout starts one while
 //! `status.lifecycle.portMove` is `Running` on any node. That is stored before the first batch.
 //!
-//! The [`Budget`] limits the waits, except that for the restart of a gateway which has to release
-//! or claim the ports. That one lasts until the restart would count as a failure.
+//! A batch waits for three things, in this order:
+//!
+//! 1. The restart of a gateway that has to release or claim its ports, until that restart would
+//!    count as a failure.
+//! 2. The restarts of other nodes. In a large cloud some node may always be restarting, so all of
+//!    them together get as long as one restart, once per move.
+//! 3. Idle daemons at both ends (see [`super::barrier`]), for [`IDLE_WAIT_LIMIT`] per move.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::iter::once;
 use std::time::{Duration, Instant};
 
@@ -16,12 +21,16 @@ use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::lists::{MAX_QUOTE_BYTES, format_name_list, truncate_text};
 use ovn_chassis_api::names::{PARK_ANNOTATION, PARK_FORCED};
 
-use super::barrier::{Barrier, Passage};
-use super::budget::Budget;
+use super::barrier::Barrier;
 use super::cloud::{AssessedNode, Cloud};
 use super::networks;
 use super::transaction::{Direction, Transaction};
+use super::wait::TotalWait;
 use crate::health::RESTART_GRACE_PERIOD;
+
+/// How long one move waits for idle daemons in total. After that, each batch starts as soon as the
+/// previous one has been claimed.
+const IDLE_WAIT_LIMIT: Duration = Duration::from_secs(120);
 
 /// What the nodes of a cloud are doing that affects moves and handovers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -83,7 +92,7 @@ pub enum Clearance {
     /// It waits for these nodes to finish their restarts.
     Restarts(Vec<String>),
     /// The agents of these chassis have to be asked: see [`super::barrier`].
-    Ask(Vec<SystemId>),
+    Ask(BTreeSet<SystemId>),
     /// It waits at most this long until the daemons are idle on these nodes.
     Busy(Vec<String>, Duration),
 }
@@ -94,22 +103,17 @@ pub struct Gate {
     pub barrier: Barrier,
     /// Since when a gateway of the next batch has been restarting without a break.
     gateway_restart_since: Option<Instant>,
-    /// How much of the budget the restarts of other nodes have taken.
-    restart_time: Duration,
-    /// [`Budget::time_left`] at the latest check, if that waited for such a restart.
-    waited_at: Option<Duration>,
+    restart_wait: TotalWait,
+    idle_wait: TotalWait,
     /// [`Survey::failed`] at the latest check.
     pub ignored_nodes: Vec<String>,
 }
 
 impl Gate {
-    /// Returns the part of the budget that the restarts of other nodes have taken since the latest
-    /// check, and adds it to their total.
-    pub fn charge_restarts(&mut self, budget: Budget) -> Duration {
-        let waited_at = self.waited_at.take().unwrap_or_default();
-        let time = waited_at.saturating_sub(budget.time_left);
-        self.restart_time += time;
-        time
+    /// Ends the wait of the previous check. Call it for each decision, even if no batch is due.
+    pub fn stop_waiting(&mut self, now: Instant) {
+        self.restart_wait.stop(now);
+        self.idle_wait.stop(now);
     }
 
     /// Checks the next `batch` of `node`.
@@ -118,7 +122,6 @@ impl Gate {
         cloud: &impl Cloud,
         node: &AssessedNode,
         batch: &Transaction,
-        budget: Budget,
         now: Instant,
     ) -> Clearance {
         let survey = Survey::new(&cloud.nodes());
@@ -133,31 +136,20 @@ impl Gate {
         let destinations = read_destinations(cloud, batch);
         let is_restarting = |id| cloud.node(id).is_some_and(|node| node.health.is_restarting);
         let has_restart = hosts.iter().chain(destinations).any(is_restarting);
-        if self.await_gateways(has_restart, now) || self.await_restarts(&survey, budget) {
+        if self.await_gateways(has_restart, now) || self.await_restarts(&survey, now) {
             self.barrier.invalidate();
             return Clearance::Restarts(survey.restarting);
-        }
-        if budget.time_left.is_zero() {
-            return Clearance::Granted;
         }
 
         let changes = batch.steps.iter().flat_map(|step| &step.changes);
         let mut ends = hosts;
         ends.extend(changes.map(|change| change.old.chassis.clone()));
-        let passed = read_passed_barriers(cloud, ends);
-        match self.barrier.check(&passed, budget.wait_limit(), now) {
-            Passage::Passed => Clearance::Granted,
-            Passage::Ask(ids) => Clearance::Ask(ids),
-            Passage::Wait(ids, delay) => {
-                let names = ids.iter().map(|id| cloud.display_name(id));
-                Clearance::Busy(names.collect(), delay.min(budget.time_left))
-            }
-        }
+        self.await_idle(cloud, &ends, now)
     }
 
     /// Records that the move cannot proceed. It waits for its gateways anew once it can.
     pub fn interrupt(&mut self) {
-        self.barrier = Barrier::default();
+        self.barrier.invalidate();
         self.gateway_restart_since = None;
     }
 
@@ -170,13 +162,38 @@ impl Gate {
         now < *self.gateway_restart_since.get_or_insert(now) + RESTART_GRACE_PERIOD.get()
     }
 
-    /// Returns whether to wait. In a large cloud some node may always be restarting.
-    fn await_restarts(&mut self, survey: &Survey, budget: Budget) -> bool {
-        // The batches keep at least as much time as the restarts took, even under a new leader.
-        let has_time = self.restart_time < budget.wait_limit().min(budget.time_left);
-        let must_wait = has_time && !survey.restarting.is_empty();
-        self.waited_at = must_wait.then_some(budget.time_left);
-        must_wait
+    /// Returns whether to wait.
+    fn await_restarts(&mut self, survey: &Survey, now: Instant) -> bool {
+        let limit = RESTART_GRACE_PERIOD.get();
+        !survey.restarting.is_empty() && self.restart_wait.start(limit, now).is_some()
+    }
+
+    /// Waits for those `gateways` whose agent can be expected to answer.
+    fn await_idle(
+        &mut self,
+        cloud: &impl Cloud,
+        gateways: &BTreeSet<SystemId>,
+        now: Instant,
+    ) -> Clearance {
+        let mut unasked = BTreeSet::new();
+        let mut busy = Vec::new();
+        for id in gateways {
+            if let Some(node) = cloud.node(id)
+                && (node.health.follows.is_yes() || node.health.is_restarting)
+                && !self.barrier.check(id, &node.chassis_node, &mut unasked)
+            {
+                busy.push(cloud.display_name(id));
+            }
+        }
+        if busy.is_empty() {
+            return Clearance::Granted;
+        }
+
+        match self.idle_wait.start(IDLE_WAIT_LIMIT, now) {
+            None => Clearance::Granted,
+            Some(time_left) if unasked.is_empty() => Clearance::Busy(busy, time_left),
+            Some(_) => Clearance::Ask(unasked),
+        }
     }
 }
 
@@ -245,17 +262,4 @@ fn read_destinations<'a>(cloud: &impl Cloud, batch: &'a Transaction) -> BTreeSet
         best_rows.map(|row| &row.chassis).collect()
     });
     destinations.unwrap_or_default()
-}
-
-/// Returns `status.passedBarrier` of those chassis whose agent can be expected to pass one.
-fn read_passed_barriers(cloud: &impl Cloud, ids: BTreeSet<SystemId>) -> BTreeMap<SystemId, i64> {
-    let mut passed = BTreeMap::new();
-    for id in ids {
-        if let Some(node) = cloud.node(&id)
-            && (node.health.follows.is_yes() || node.health.is_restarting)
-        {
-            passed.insert(id, node.chassis_node.passed_barrier());
-        }
-    }
-    passed
 }

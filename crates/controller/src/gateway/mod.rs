@@ -3,8 +3,8 @@
 //!
 //! [`placement::decide`] is the entry point for one node. It asks [`parking`] whether the node may
 //! host ports, [`plans`] and [`successors`] where they can go, [`port_move`] which priority changes
-//! are due, and [`gate`] whether they may be committed now. A [`budget`] limits the whole move.
-//! [`stop`] answers a preStop hook that waits for it.
+//! are due, and [`gate`] whether they may be committed now. [`stop`] answers a preStop hook that
+//! waits for the move.
 //!
 //! One move, from the drain's point of view. Each step is one iteration of the node reconciler,
 //! which calls [`placement::decide`], copies the result with `Facts::add_placement`, and asks
@@ -15,19 +15,19 @@
 //! | `status.parking`, or the node loses its role | `Active` | Enter `MovingTraffic` |
 //! | `unasked`, the agents that [`gate`] waits for | `MovingTraffic` | Request their [`barrier`] |
 //! | `assignments`, before and after each batch | `MovingTraffic` | Request these [`transfers`] |
-//! | `transaction()`, the next batch of [`port_move`] | `MovingTraffic` | Lower these priorities |
-//! | `progress.status` `Bound` | `MovingTraffic` | Wait for the successors, or [`undo`] |
+//! | `transaction()`, the next of the [`batches`] | `MovingTraffic` | Lower these priorities |
+//! | `progress.status` `Bound` | `MovingTraffic` | Wait for the [`claims`], or [`undo`] |
 //! | `progress.status` `Vacated` | `MovingTraffic` | Enter `Parked`, or `ClearingFlag` in a drain |
 //!
 //! The way back takes the same steps in `Returning`, and ends with `Returned`.
 
 pub mod barrier;
-pub mod budget;
+pub mod batches;
 pub mod cached_cloud;
+pub mod claims;
 pub mod cloud;
 pub mod gate;
 pub mod networks;
-pub mod pace;
 pub mod parking;
 pub mod placement;
 pub mod plans;
@@ -38,4 +38,5 @@ pub mod transaction;
 pub mod transfers;
 pub mod undo;
 pub mod unserved;
+pub mod wait;
 pub mod witnesses;

@@ -13,10 +13,9 @@ use ovn_chassis_api::{
 use ovn_chassis_runtime::k8s::nodes::is_annotated;
 use ovn_chassis_runtime::ops::PolicyTimer;
 
-use super::budget::{self, Budget, Clock};
+use super::claims::CLAIM_TIMEOUT;
 use super::cloud::{AssessedNode, Cloud, Now};
 use super::gate::Clearance;
-use super::pace::{CLAIM_TIMEOUT, time_until};
 use super::parking::{self, Findings};
 use super::plans::{self, PlanError, Source};
 use super::port_move::{Departure, PortMove, PortStatus, Progress, Tracking};
@@ -25,6 +24,7 @@ use super::successors::FailoverPlan;
 use super::transaction::{Direction, Transaction};
 use super::transfers::{self, Assignment, Transfers, Wait};
 use super::undo;
+use super::wait::time_until;
 use super::witnesses::{Inquiries, find_witnesses};
 use crate::health::DaemonState;
 
@@ -60,8 +60,6 @@ pub struct Placement {
     pub progress: Progress,
     /// Whether the transaction in `progress` may be committed.
     pub clearance: Clearance,
-    /// The budget has run out, so a batch has all ports that are left.
-    pub is_overdue: bool,
     /// The chassis whose agents have to be asked to pass a barrier.
     pub unasked: BTreeSet<SystemId>,
     /// The move waits for a transfer of connections.
@@ -88,7 +86,7 @@ impl Placement {
     pub fn is_waiting_for_others(&self) -> bool {
         let mut plans = self.departure.iter();
         plans.any(|plan| !plan.busy.is_empty())
-            || matches!(self.clearance, Clearance::Restarts(_))
+            || matches!(self.clearance, Clearance::Restarts(_) | Clearance::Busy(..))
             || self.is_transferring
     }
 
@@ -130,7 +128,6 @@ pub fn decide(
             parking,
             hold_down,
             port_move: None,
-            move_budget: None,
             failed_successors: source.failures.clone(),
             last_transfer: None,
             stop_response: None,
@@ -143,7 +140,6 @@ pub fn decide(
     check_probes(cloud, node, &mut placement, state);
     schedule_parking(node, &mut placement, now.wall);
 
-    let stored_budget = stored.move_budget.as_ref();
     let mut mover = Mover {
         cloud,
         node,
@@ -151,7 +147,6 @@ pub fn decide(
         source,
         is_lost,
         port_move: &mut state.port_move,
-        budget: Budget::read(stored_budget, cloud.move_budget(), now.wall),
         now: now.monotonic,
     };
     let result = mover.advance(&mut placement);
@@ -161,12 +156,9 @@ pub fn decide(
     if result.is_ok() {
         mover.await_transfers(&mut placement, &mut state.transfers, now);
     }
-    let clock = mover.read_clock(&placement, result.is_ok());
-    placement.status.move_budget =
-        budget::update(stored_budget, clock, cloud.move_budget(), now.wall);
-    if clock == Clock::Stopped {
-        state.port_move.end_budget();
-        state.transfers.end_move(budget::to_time(now.wall));
+    if mover.has_ended(&placement, result.is_ok()) {
+        state.port_move.end();
+        state.transfers.end_move(now.wall);
     }
     placement.status.last_transfer = state.transfers.summary.clone();
 
@@ -177,7 +169,7 @@ pub fn decide(
         return placement;
     }
 
-    state.port_move.restart_timeouts();
+    state.port_move.claims.restart_timeouts();
     // A batch may be on its way. But the rollout that it holds up may be the cure for the error.
     let since = *state.unplanned_since.get_or_insert(now.monotonic);
     let time_left = time_until(since + CLAIM_TIMEOUT.get(), now.monotonic);
@@ -192,10 +184,10 @@ fn answer_stop_request(
     port_move: &PortMove,
     now: Instant,
 ) {
-    let northd_outage = port_move.northd_outage(now);
+    let is_northd_down = port_move.claims.is_northd_down(now);
     let obstacle = match &placement.clearance {
         Clearance::Blocked(obstacle) => Some(obstacle.as_str()),
-        _ => northd_outage.map(|_| "ovn-northd does not process the new priorities"),
+        _ => is_northd_down.then_some("ovn-northd does not process the new priorities"),
     };
     // The return of another gateway also takes ports from this one, and then their last connections.
     let has_transfers = !node.chassis_node.lifecycle().transfers.is_empty();
@@ -276,7 +268,6 @@ struct Mover<'a, C> {
     source: Source<'a, C>,
     is_lost: bool,
     port_move: &'a mut PortMove,
-    budget: Budget,
     now: Instant,
 }
 
@@ -286,8 +277,8 @@ impl<C: Cloud> Mover<'_, C> {
             return Ok(());
         };
         placement.moved_ports = self.count_moved_ports(direction);
-        placement.is_overdue = self.budget.time_left.is_zero();
-        self.port_move.record_budget(self.budget);
+        self.port_move.gate.stop_waiting(self.now);
+        self.port_move.primary_ports = plans::read_primary_ports(self.cloud, self.id)?;
 
         let bindings = plans::read_bindings(self.cloud, self.id);
         placement.progress = match direction {
@@ -309,8 +300,8 @@ impl<C: Cloud> Mover<'_, C> {
         };
         placement.requeue(placement.progress.requeue_after);
 
+        self.check_claims(placement);
         self.check_batch(placement);
-        self.record_unclaimed(placement);
         Ok(())
     }
 
@@ -393,7 +384,7 @@ impl<C: Cloud> Mover<'_, C> {
         };
 
         let gate = &mut self.port_move.gate;
-        placement.clearance = gate.check(self.cloud, self.node, batch, self.budget, self.now);
+        placement.clearance = gate.check(self.cloud, self.node, batch, self.now);
         if let Clearance::Ask(ids) = &placement.clearance {
             placement.unasked.extend(ids.iter().cloned());
         }
@@ -413,7 +404,6 @@ impl<C: Cloud> Mover<'_, C> {
             id: self.id,
             is_enabled: self.node.chassis.transfers_connections(),
             is_cleared: placement.clearance == Clearance::Granted,
-            time_left: self.budget.time_left,
             now,
         };
         match transfers.update(self.cloud, input, &mut placement.progress) {
@@ -437,33 +427,45 @@ impl<C: Cloud> Mover<'_, C> {
         };
     }
 
-    /// Returns whether the move uses its budget. `is_planned` tells that the databases were read.
-    fn read_clock(&self, placement: &Placement, is_planned: bool) -> Clock {
+    /// Returns whether the move is over. `is_planned` tells that the databases were read.
+    fn has_ended(&self, placement: &Placement, is_planned: bool) -> bool {
         let chassis_node = &self.node.chassis_node;
         let must_leave = placement.status.parking.is_some() || !chassis_node.keeps_rows();
         let turns_around = must_leave && chassis_node.phase() == NodePhase::Returning;
         let is_complete = is_planned && placement.progress.remaining.is_empty();
-        if is_complete || turns_around || chassis_node.lifecycle().failure.is_some() {
-            return Clock::Stopped;
-        }
-        if let Some(duration) = self.port_move.northd_outage(self.now) {
-            return Clock::Paused(duration);
-        }
-
-        // A successor that computes the flows of the last batch may look as if it restarts.
-        let busy = placement.departure.iter().flat_map(|plan| &plan.busy);
-        let mut busy = busy.filter_map(|id| self.cloud.node(id));
-        let is_running = placement.status.port_move == Some(MoveState::Running);
-        match is_running || busy.any(|successor| successor.health.is_restarting) {
-            true => Clock::Running,
-            false => Clock::Paused(Duration::ZERO),
-        }
+        is_complete || turns_around || chassis_node.lifecycle().failure.is_some()
     }
 
-    /// Adds the chassis that should have claimed ports by now to the failed successors.
-    fn record_unclaimed(&self, placement: &mut Placement) {
+    /// Asks the gateways of late ports whether they are idle, and adds those that should have
+    /// claimed ports by now to the failed successors.
+    fn check_claims(&mut self, placement: &mut Placement) {
+        let late = self.group_by_destination(placement, &placement.progress.late);
+        for (id, ports) in late {
+            let claims = &mut self.port_move.claims;
+            let Some(deadline) =
+                claims.check_gateway(self.cloud, &id, &mut placement.unasked, self.now)
+            else {
+                continue;
+            };
+            match time_until(deadline, self.now) {
+                Some(time_left) => placement.requeue(Some(time_left)),
+                None => placement.progress.add_unclaimed(ports),
+            }
+        }
+
+        let unclaimed = self.group_by_destination(placement, &placement.progress.unclaimed);
+        let failures = &mut placement.status.failed_successors;
+        undo::add_failures(self.cloud, self.node, &unclaimed, failures);
+    }
+
+    /// Groups ports in transit by the chassis that has to claim them.
+    fn group_by_destination(
+        &self,
+        placement: &Placement,
+        ports: &[String],
+    ) -> BTreeMap<SystemId, Vec<String>> {
         let mut by_chassis: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for port in &placement.progress.unclaimed {
+        for port in ports {
             let chassis = match &placement.departure {
                 Some(plan) => plan.successors.get(port).and_then(|ids| ids.first()),
                 None => Some(self.id),
@@ -473,7 +475,6 @@ impl<C: Cloud> Mover<'_, C> {
                 ports.push(port.clone());
             }
         }
-        let failures = &mut placement.status.failed_successors;
-        undo::add_failures(self.cloud, self.node, &by_chassis, failures);
+        by_chassis
     }
 }

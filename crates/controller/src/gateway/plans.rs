@@ -17,9 +17,9 @@ use ovn_chassis_ovn::indexed::NotSynced;
 use ovn_chassis_ovn::northbound::GatewayView;
 use ovn_chassis_runtime::k8s::nodes::{is_annotated, is_cordoned};
 
+use super::claims::Bindings;
 use super::cloud::{AssessedNode, Cloud};
 use super::networks;
-use super::pace::Bindings;
 use super::parking;
 use super::successors::{
     Availability, FailoverCause, FailoverPlan, Hosts, Outage, Peer, ReturnPlan, outranks,
@@ -455,6 +455,21 @@ fn read_displaced(cloud: &impl Cloud, id: &SystemId) -> Hosts {
 pub fn read_return_plan(cloud: &impl Cloud, id: &SystemId) -> Result<ReturnPlan, NotSynced> {
     let (view, hosts) = read_hosts(cloud, id)?;
     Ok(plan_return(&view, &hosts))
+}
+
+/// Returns the ports that the chassis hosts unless its priorities are lowered. A new leader learns
+/// the size of a move from them.
+///
+/// # Errors
+///
+/// Fails while the Northbound database cannot be read.
+pub fn read_primary_ports(
+    cloud: &impl Cloud,
+    id: &SystemId,
+) -> Result<BTreeSet<String>, NotSynced> {
+    let view = cloud.northbound(|index| index.view(id, &BTreeSet::new()))?;
+    let ports = view.ports.into_iter().filter(|port| port.has_primary(id));
+    Ok(ports.map(|port| port.name).collect())
 }
 
 /// Returns what the Southbound database shows of a move of the chassis' ports. It is empty while

@@ -2,7 +2,7 @@
 //! changes that are due.
 //!
 //! 1. Ports that are down move at once: those that a failure has cut off, and the unbound ones.
-//! 2. Ports that carry traffic move in batches (see [`super::pace`] and [`super::gate`]).
+//! 2. Ports that carry traffic move in batches (see [`batches`] and [`super::gate`]).
 //! 3. Rows that move no port change last. ovn-controller processes these too, which would delay a
 //!    batch.
 //!
@@ -14,11 +14,12 @@ use std::time::{Duration, Instant};
 use ovn_chassis_api::{NodePhase, Role};
 use ovn_chassis_ovn::northbound::Step;
 
-use super::budget::{Budget, Schedule};
+use super::batches;
+use super::claims::{Bindings, ClaimStatus, Claims};
 use super::gate::Gate;
-use super::pace::{Bindings, Pace, Pacer, time_until};
 use super::successors::{FailoverPlan, ReturnPlan};
 use super::transaction::{Direction, Transaction};
+use super::wait::time_until;
 
 /// How long the Southbound database must show that all ports have left. A binding flaps in about a
 /// third of all moves.
@@ -101,6 +102,8 @@ pub struct Progress {
     pub remaining: Vec<String>,
     /// Ports are on their way, and not overdue.
     pub is_in_transit: bool,
+    /// The ports in transit, while they are [`ClaimStatus::Late`].
+    pub late: Vec<String>,
     /// The ports that were not claimed in time.
     pub unclaimed: Vec<String>,
     /// When the result may change without an event that triggers a reconcile.
@@ -115,6 +118,12 @@ impl Progress {
         !self.is_in_transit && self.unclaimed.is_empty() && !is_redirecting
     }
 
+    /// Stops waiting for some of the `late` ports.
+    pub fn add_unclaimed(&mut self, ports: Vec<String>) {
+        self.unclaimed.extend(ports);
+        self.is_in_transit = self.unclaimed.len() < self.late.len();
+    }
+
     fn requeue(&mut self, delay: Option<Duration>) {
         self.requeue_after = self.requeue_after.into_iter().chain(delay).min();
     }
@@ -125,8 +134,11 @@ impl Progress {
 pub struct PortMove {
     direction: Direction,
     ports: BTreeSet<String>,
-    pacer: Pacer,
-    schedule: Schedule,
+    /// See [`super::plans::read_primary_ports`]. They count for the size of the batches.
+    pub primary_ports: BTreeSet<String>,
+    /// The latest transaction was a batch, so the next batch has the full size.
+    has_first_batch: bool,
+    pub claims: Claims,
     pub gate: Gate,
     /// Since when no port that has to move away has been bound to the node.
     vacated_since: Option<Instant>,
@@ -139,44 +151,17 @@ impl PortMove {
         &self.ports
     }
 
-    /// Returns when the current batch last made progress.
-    pub fn progressed_at(&self) -> Option<Instant> {
-        self.pacer.progressed_at()
-    }
-
-    /// See [`Pacer::awaits_northd`].
-    pub fn awaits_northd(&self) -> bool {
-        self.pacer.awaits_northd()
-    }
-
-    /// See [`Pacer::northd_outage`].
-    pub fn northd_outage(&self, now: Instant) -> Option<Duration> {
-        self.pacer.northd_outage(now)
-    }
-
-    /// Records that the ports cannot be observed, which is not the fault of a successor.
-    pub fn restart_timeouts(&mut self) {
-        self.pacer.restart_timeouts();
-    }
-
     /// Stops the timers. The port names are kept, because the result of a subsequent drain reports
     /// where they went.
     pub fn suspend(&mut self) {
-        self.pacer = Pacer::default();
+        self.claims = Claims::default();
         self.vacated_since = None;
-        self.end_budget();
+        self.end();
     }
 
-    /// Records what is left of the budget. Call it before each update.
-    pub fn record_budget(&mut self, budget: Budget) {
-        self.schedule.set_time_left(budget.time_left);
-        // These waits have a total limit, so later batches will not repeat them.
-        self.schedule.exclude(self.gate.charge_restarts(budget));
-    }
-
-    /// Forgets what the budget was spent on. Ports that move later get a new one.
-    pub fn end_budget(&mut self) {
-        self.schedule = Schedule::default();
+    /// Ends the move. Ports that find a successor later start a new one, with new limits.
+    pub fn end(&mut self) {
+        self.has_first_batch = false;
         self.gate = Gate::default();
     }
 
@@ -207,7 +192,7 @@ impl PortMove {
         let lowers_all_rows = input.keeps_rows && (input.is_lowered || plan.would_fail_back);
         let steps = plan.lowering.iter();
         let steps = steps.filter(|step| lowers_all_rows || !step.ports.is_empty());
-        let (mut progress, is_ready) = self.pace(steps, &plan.in_transit, bindings, now);
+        let (mut progress, is_ready) = self.choose_steps(steps, &plan.in_transit, bindings, now);
 
         if input.is_lost {
             progress.transaction = Transaction::at_once(Direction::Away, &plan.lowering);
@@ -256,7 +241,7 @@ impl PortMove {
         self.ports.extend(&plan.absent & &bindings.unbound);
         let in_transit = &plan.absent & &self.ports;
         let steps = plan.restoration.iter();
-        let (mut progress, is_ready) = self.pace(steps.clone(), &in_transit, bindings, now);
+        let (mut progress, is_ready) = self.choose_steps(steps.clone(), &in_transit, bindings, now);
 
         progress.status = if is_ready && plan.restoration.is_empty() {
             PortStatus::Returned
@@ -269,7 +254,7 @@ impl PortMove {
     }
 
     /// Chooses the steps that are due. Also returns whether the last batch has arrived.
-    fn pace<'a>(
+    fn choose_steps<'a>(
         &mut self,
         steps: impl Iterator<Item = &'a Step> + Clone,
         in_transit: &BTreeSet<String>,
@@ -284,27 +269,31 @@ impl PortMove {
             ..Progress::default()
         };
 
-        let pace = self.pacer.update(in_transit, bindings, now);
-        let is_ready = pace == Pace::Ready;
+        let status = self.claims.update(in_transit, bindings, now);
+        let is_ready = status == ClaimStatus::Complete;
         if !is_ready {
             self.gate.barrier.invalidate();
         }
-        match pace {
-            Pace::Wait(delay) => {
+        match status {
+            ClaimStatus::Pending(delay) => {
                 progress.is_in_transit = true;
                 progress.requeue_after = Some(delay);
             }
-            Pace::Stalled(ports) => progress.unclaimed = ports,
-            Pace::Ready if progress.transaction.is_some() => {}
-            Pace::Ready if moving.clone().next().is_none() => {
+            ClaimStatus::Late(delay) => {
+                progress.is_in_transit = true;
+                progress.requeue_after = Some(delay);
+                progress.late = in_transit.iter().cloned().collect();
+            }
+            ClaimStatus::Failed => progress.unclaimed = in_transit.iter().cloned().collect(),
+            ClaimStatus::Complete if progress.transaction.is_some() => {}
+            ClaimStatus::Complete if moving.clone().next().is_none() => {
                 progress.transaction = Transaction::at_once(direction, steps);
             }
-            Pace::Ready => {
-                let remaining = moving.clone().map(|step| step.ports.len()).sum();
-                let required = self.schedule.required_size(remaining);
+            ClaimStatus::Complete => {
+                let size = self.batch_size(moving.clone());
                 progress.transaction = Some(Transaction {
                     direction,
-                    steps: self.pacer.select(moving, required),
+                    steps: batches::select(moving, size),
                     is_batch: true,
                 });
             }
@@ -312,19 +301,30 @@ impl PortMove {
         (progress, is_ready)
     }
 
+    fn batch_size<'a>(&self, remaining: impl Iterator<Item = &'a Step>) -> usize {
+        if !self.has_first_batch {
+            return batches::FIRST_SIZE;
+        }
+        let mut all = BTreeSet::from_iter(self.ports.union(&self.primary_ports));
+        for step in remaining {
+            all.extend(&step.ports);
+        }
+        batches::size(all.len())
+    }
+
     /// Records that a transaction was committed.
     pub fn record_commit(&mut self, transaction: &Transaction, now: Instant) {
         self.gate.barrier.invalidate();
         let ports: BTreeSet<_> = transaction.ports().cloned().collect();
         self.ports.extend(ports.iter().cloned());
+        self.has_first_batch = transaction.is_batch;
         if transaction.is_batch {
-            self.pacer.start(ports, now);
-            self.schedule.record_batch();
+            self.claims.restart(ports, now);
         } else {
-            self.pacer.restart();
+            self.claims.restart(BTreeSet::new(), now);
         }
         if transaction.changes_lowest_rows() {
-            self.pacer.await_northd(now);
+            self.claims.await_northd(now);
         }
     }
 }

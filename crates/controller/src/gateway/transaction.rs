@@ -41,7 +41,7 @@ impl Transaction {
     }
 
     /// Whether it lowers or restores the node's priority for a port that moves, rather than only
-    /// raising a successor. Only that shows in [`super::pace::Bindings::lowest_rows`].
+    /// raising a successor. Only that shows in [`super::claims::Bindings::lowest_rows`].
     pub(super) fn changes_lowest_rows(&self) -> bool {
         let moving = self.steps.iter().filter(|step| !step.ports.is_empty());
         let changes = moving.flat_map(|step| &step.changes);

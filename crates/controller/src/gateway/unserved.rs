@@ -8,9 +8,9 @@ use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::{UnservedPort, UnservedPorts};
 use ovn_chassis_ovn::indexed::NotSynced;
 
+use super::claims::CLAIM_TIMEOUT;
 use super::cloud::{AssessedNode, Cloud};
 use super::networks;
-use super::pace::CLAIM_TIMEOUT;
 use super::successors::is_cut_off;
 use crate::debounce::Debounce;
 

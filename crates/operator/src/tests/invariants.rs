@@ -10,7 +10,6 @@ use ovn_chassis_controller::gateway::transaction::Transaction;
 use ovn_chassis_ovn::northbound::priority::MIN_PRIORITY;
 
 use super::database::NETWORK;
-use super::leader::BUDGET_SECONDS;
 use super::world::{Fault, GATEWAYS, MAX_LAG, Machine, World, system_id};
 
 /// How long a change may go unnoticed: two gateways pass their barriers one after the other.
@@ -21,7 +20,7 @@ const SILENCE_SECONDS: i64 = 70;
 /// candidates may be given 20 seconds to claim it.
 const OUTAGE_SECONDS: i64 = 100;
 /// How long restarts may delay a move in total.
-const RESTART_WAIT_SECONDS: i64 = BUDGET_SECONDS / 3;
+const RESTART_WAIT_SECONDS: i64 = 90;
 
 #[derive(Default)]
 pub struct Monitor {
@@ -127,9 +126,15 @@ impl Monitor {
         };
         let has_restart = world.machines.iter().any(is_unsettled);
         for (seconds, machine) in self.unsettled_seconds.iter_mut().zip(&world.machines) {
-            match machine.chassis_node.lifecycle().placement.move_budget {
-                Some(_) => *seconds += i64::from(has_restart),
-                None => *seconds = 0,
+            let node = &machine.chassis_node;
+            let is_moving = node.lifecycle().placement.port_move.is_some()
+                || matches!(
+                    node.phase(),
+                    NodePhase::MovingTraffic | NodePhase::Returning
+                );
+            match is_moving {
+                true => *seconds += i64::from(has_restart),
+                false => *seconds = 0,
             }
         }
         let ports = &world.databases.ports;

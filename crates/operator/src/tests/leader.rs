@@ -29,7 +29,6 @@ use crate::rollout::node::RolloutNode;
 use crate::rollout::update::PodAction;
 use crate::rollout::{self, templates};
 
-pub const BUDGET_SECONDS: i64 = 240;
 const RESYNC_SECONDS: i64 = 10;
 /// More writes within one second mean that the reconcilers do not converge.
 const MAX_ROUNDS: usize = 100;
@@ -96,10 +95,6 @@ impl Cloud for View<'_> {
             routed: routed.collect(),
             ..PhysicalNetworks::default()
         }))
-    }
-
-    fn move_budget(&self) -> Duration {
-        Duration::from_secs(BUDGET_SECONDS.unsigned_abs())
     }
 
     fn display_name(&self, id: &SystemId) -> String {
@@ -352,9 +347,6 @@ impl Leader {
                 for id in &placement.unasked {
                     let barrier = lifecycle(world, index_of(id)).barrier.get_or_insert(0);
                     *barrier += 1;
-                    let gate = &mut port_move.gate;
-                    gate.barrier
-                        .record_request(id.clone(), *barrier, now.monotonic);
                 }
             }
         }

@@ -6,12 +6,13 @@ use ovn_chassis_api::{NodePhase, ParkingCause};
 use rstest::rstest;
 
 use super::database::Databases;
-use super::leader::BUDGET_SECONDS;
 use super::world::{FAR_NODE, Fault, GATEWAYS, NODES, Request};
 use super::{Event, Simulation};
 
 /// Outlasts each of these histories.
 const FOREVER: i64 = 3600;
+/// How long a move waits for idle daemons in total.
+const IDLE_WAIT_SECONDS: i64 = 120;
 
 impl Simulation {
     pub fn wait(&mut self, seconds: i64) {
@@ -48,6 +49,27 @@ impl Simulation {
         let mut simulation = Self::with_ports(&[&[0, 1][..]; 100]);
         simulation.apply(&Event::Lag(1, 45));
         simulation
+    }
+
+    /// Returns the sizes of the batches that arrive until `node` has at least `ports`.
+    fn wait_for_ports(&mut self, node: usize, ports: usize) -> Vec<usize> {
+        let mut sizes = Vec::new();
+        while self.count_ports(node) < ports {
+            assert!(self.world.second < FOREVER, "stuck after {sizes:?}");
+            let before = self.count_ports(node);
+            self.wait(1);
+            sizes.push(self.count_ports(node) - before);
+        }
+        sizes.retain(|size| *size > 0);
+        sizes
+    }
+
+    /// Runs until OVN prefers `node` for `port`, which it has yet to claim.
+    pub fn wait_for_batch(&mut self, port: usize, node: usize) {
+        while self.world.choice(port) != Some(node) {
+            assert!(self.world.second < FOREVER);
+            self.wait(1);
+        }
     }
 
     /// A cloud with the default `spec.drain`, in which a cordon moves no ports.
@@ -195,7 +217,7 @@ fn continuous_restarts_delay_a_move_once() {
 }
 
 #[test]
-fn slow_moves_end_within_their_budgets() {
+fn each_move_limits_its_waits_for_a_slow_gateway() {
     let mut simulation = Simulation::with_slow_successor();
     for (request, target) in [
         (Request::Park, 1),
@@ -203,63 +225,91 @@ fn slow_moves_end_within_their_budgets() {
         (Request::RemoveLabel, 1),
     ] {
         simulation.apply(&Event::Ask(0, request));
-        simulation.wait(BUDGET_SECONDS / 2);
+        simulation.wait(IDLE_WAIT_SECONDS);
         assert!(simulation.count_ports(target) < 50, "{request:?}");
-        simulation.wait(BUDGET_SECONDS / 2);
+        simulation.wait(20);
         assert_eq!(simulation.count_ports(target), 100, "{request:?}");
     }
 }
 
+/// Node 0 is also the backup gateway of 50 ports, which do not count.
 #[test]
-fn new_leaders_continue_the_budget() {
-    let mut simulation = Simulation::with_slow_successor();
-    simulation.apply(&Event::Ask(0, Request::Park));
-    for _ in 0..3 {
-        simulation.wait(BUDGET_SECONDS / 4);
+fn new_leader_keeps_the_size_of_the_batches() {
+    let ports = [vec![&[0, 1][..]; 181], vec![&[2, 0][..]; 50]].concat();
+    let mut simulation = Simulation::with_ports(&ports);
+    for (request, target) in [(Request::Park, 1), (Request::Release, 0)] {
+        simulation.apply(&Event::Ask(0, request));
+        let sizes = simulation.wait_for_ports(target, 145);
+        assert_eq!(sizes, [&[1][..], &[12; 12]].concat());
+
         simulation.apply(&Event::NewLeader);
+        assert_eq!(simulation.wait_for_ports(target, 181), [1, 12, 12, 11]);
     }
-    simulation.wait(BUDGET_SECONDS / 4 + 5);
-    assert_eq!(simulation.count_ports(1), 100);
 }
 
 #[test]
-fn blocked_move_keeps_its_budget() {
+fn blocked_move_still_waits_for_idle_daemons_afterwards() {
     let mut simulation = Simulation::with_slow_successor();
     simulation.apply(&Event::Ask(0, Request::Park));
     simulation.wait(50);
-    simulation.apply(&Event::Fail(GATEWAYS, Fault::Paused, BUDGET_SECONDS));
-    simulation.wait(BUDGET_SECONDS + 10);
+    simulation.apply(&Event::Fail(GATEWAYS, Fault::Paused, 240));
+    simulation.wait(250);
     assert_eq!(simulation.count_ports(1), 1);
 
-    simulation.wait(BUDGET_SECONDS - 50);
+    simulation.wait(IDLE_WAIT_SECONDS);
     assert_eq!(simulation.count_ports(1), 100);
 }
 
 #[test]
-fn return_that_turns_around_gets_a_new_budget() {
+fn end_of_the_waits_takes_no_ports_from_a_hung_gateway() {
     let mut simulation = Simulation::with_slow_successor();
     simulation.apply(&Event::Ask(0, Request::Park));
-    simulation.wait(BUDGET_SECONDS);
-    simulation.apply(&Event::Ask(0, Request::Release));
-    simulation.wait(150);
-    assert_eq!(simulation.phase(0), NodePhase::Returning);
-
-    simulation.apply(&Event::Ask(0, Request::Park));
-    simulation.wait(100);
-    assert_ne!(simulation.count_ports(0), 0);
-}
-
-#[test]
-fn end_of_the_budget_takes_no_ports_from_a_hung_gateway() {
-    let mut simulation = Simulation::with_slow_successor();
-    simulation.apply(&Event::Ask(0, Request::Park));
-    simulation.wait(170);
+    simulation.wait(IDLE_WAIT_SECONDS - 5);
     let ports = simulation.count_ports(0);
     assert_ne!(ports, 0);
 
     simulation.apply(&Event::Fail(0, Fault::Hung, FOREVER));
-    simulation.wait(BUDGET_SECONDS);
+    simulation.wait(240);
     assert_eq!(simulation.count_ports(0), ports);
+}
+
+#[test]
+fn busy_gateway_is_not_blamed_for_a_late_claim() {
+    let mut simulation = Simulation::with_ports(&[&[0, 1, 2]]);
+    for (request, target) in [(Request::Park, 1), (Request::Release, 0)] {
+        simulation.apply(&Event::Ask(0, request));
+        simulation.wait_for_batch(0, target);
+        simulation.apply(&Event::Fail(target, Fault::Hung, 60));
+        for _ in 0..70 {
+            simulation.wait(1);
+            assert_eq!(simulation.world.choice(0), Some(target), "{request:?}");
+        }
+        assert_eq!(simulation.host(), Some(target));
+    }
+}
+
+/// The second batch has one port for node 1, which is busy, and one for node 2, which is broken.
+#[test]
+fn each_successor_of_a_batch_has_its_own_timeout() {
+    let mut simulation = Simulation::with_ports(&[&[0, 1], &[0, 1], &[0, 2]]);
+    simulation.apply(&Event::Fail(2, Fault::NoClaims, FOREVER));
+    simulation.apply(&Event::Ask(0, Request::Park));
+    simulation.wait_for_batch(1, 1);
+    simulation.apply(&Event::Fail(1, Fault::Hung, 60));
+
+    simulation.wait(25);
+    assert_eq!(simulation.world.databases.ports[2].host, Some(0));
+    assert_eq!(simulation.world.choice(1), Some(1));
+}
+
+#[test]
+fn gateway_that_stays_busy_is_passed_over() {
+    let mut simulation = Simulation::with_ports(&[&[0, 1, 2]]);
+    simulation.apply(&Event::Ask(0, Request::Park));
+    simulation.wait_for_batch(0, 1);
+    simulation.apply(&Event::Fail(1, Fault::Hung, FOREVER));
+    simulation.wait(95);
+    assert_eq!(simulation.host(), Some(2));
 }
 
 /// Each restart begins before the successor has passed its barrier.
@@ -273,19 +323,6 @@ fn restarts_with_breaks_leave_time_for_batches() {
         simulation.wait(7);
     }
     assert_eq!(simulation.phase(0), NodePhase::Parked);
-}
-
-#[test]
-fn waits_for_restarts_do_not_enlarge_the_batches() {
-    let mut simulation = Simulation::with_slow_successor();
-    simulation.apply(&Event::Lag(1, 2));
-    simulation.apply(&Event::Ask(0, Request::Park));
-    simulation.wait(5);
-    for expected in [1, 3, 7] {
-        assert_eq!(simulation.count_ports(1), expected);
-        simulation.apply(&Event::Fail(GATEWAYS, Fault::Hung, 35));
-        simulation.wait(39);
-    }
 }
 
 #[test]

@@ -4,11 +4,14 @@ use ovn_chassis_api::{NodePhase, TransferAction, TransferProblem, TransferSummar
 use rstest::rstest;
 
 use super::connections::{CONNECT_SECONDS, enable};
-use super::leader::BUDGET_SECONDS;
 use super::world::{Fault, Request};
 use super::{Event, Simulation, invariants};
 
-/// The longest wait for one transfer, if its batch has only a small share of the budget.
+/// How long the guide waits for a drain.
+const DRAIN_SECONDS: i64 = 300;
+/// How much time a move may lose in transfers that break off.
+const LOST_SECONDS: i64 = 60;
+/// The longest wait for one transfer after that.
 const LIMIT_SECONDS: i64 = 15;
 /// Until the next barrier has been passed, and the agents have seen the next transfer.
 const BARRIER_SECONDS: i64 = 3;
@@ -36,7 +39,7 @@ impl Simulation {
             self.wait(1);
             check(self);
             assert!(
-                self.world.second < start + 2 * BUDGET_SECONDS,
+                self.world.second < start + DRAIN_SECONDS,
                 "{request:?} is stuck"
             );
         }
@@ -49,9 +52,7 @@ impl Simulation {
 
     fn park_until_first_batch(&mut self) {
         self.apply(&Event::Ask(0, Request::Park));
-        while self.world.choice(0) != Some(1) {
-            self.wait(1);
-        }
+        self.wait_for_batch(0, 1);
     }
 
     fn oldest_missing(&self) -> Option<i64> {
@@ -72,7 +73,7 @@ impl Simulation {
 #[rstest]
 #[case::several_successors(Simulation::default(), &[0])]
 #[case::two_moves_to_one_successor(Simulation::with_ports(&[&[0, 1][..], &[2, 1]].repeat(9)), &[0, 2])]
-#[case::end_of_the_budget(Simulation::with_slow_successor(), &[0])]
+#[case::slow_successor(Simulation::with_slow_successor(), &[0])]
 fn connections_arrive_before_their_ports(#[case] simulation: Simulation, #[case] nodes: &[usize]) {
     let mut simulation = simulation.with_transfers();
     for (request, phase) in [
@@ -81,7 +82,7 @@ fn connections_arrive_before_their_ports(#[case] simulation: Simulation, #[case]
         (Request::RemoveLabel, NodePhase::Evacuated),
     ] {
         let start = simulation.world.second;
-        let duration = simulation.request(nodes, request, phase, |simulation| {
+        simulation.request(nodes, request, phase, |simulation| {
             assert!(
                 simulation
                     .oldest_missing()
@@ -91,7 +92,6 @@ fn connections_arrive_before_their_ports(#[case] simulation: Simulation, #[case]
 
         assert_eq!(simulation.oldest_missing(), None, "{request:?}");
         assert_eq!(simulation.problems(nodes[0]), []);
-        assert!(duration <= BUDGET_SECONDS + 2 * LIMIT_SECONDS, "{duration}");
     }
     invariants::check_converged(&simulation.world).unwrap();
 }
@@ -116,19 +116,19 @@ fn connections_follow_an_unclaimed_port() {
 #[case::unreachable(
     |s: &mut Simulation| s.connections.is_blocked = true,
     TransferProblem::Unreachable,
-    2 * (CONNECT_SECONDS + BARRIER_SECONDS)
+    (LOST_SECONDS / CONNECT_SECONDS + 1) * (CONNECT_SECONDS + BARRIER_SECONDS)
 )]
 #[case::slow(
     |s: &mut Simulation| s.connections.duration = 3600,
     TransferProblem::TimedOut,
-    2 * (LIMIT_SECONDS + BARRIER_SECONDS)
+    LOST_SECONDS + LIMIT_SECONDS + 3 * BARRIER_SECONDS
 )]
 #[case::stuck(
     |s: &mut Simulation| s.connections.is_stuck = true,
     TransferProblem::TimedOut,
-    2 * (LIMIT_SECONDS + BARRIER_SECONDS)
+    LOST_SECONDS + LIMIT_SECONDS + 3 * BARRIER_SECONDS
 )]
-fn failing_peer_delays_a_move_at_most_twice(
+fn failing_peer_delays_a_move_for_a_limited_time(
     #[case] fail: fn(&mut Simulation),
     #[case] problem: TransferProblem,
     #[case] max_delay: i64,
@@ -143,54 +143,42 @@ fn failing_peer_delays_a_move_at_most_twice(
     assert_eq!(simulation.problems(0), [problem]);
 }
 
-#[test]
-fn slow_transfers_fit_into_the_budget() {
-    let mut simulation = Simulation::with_ports(&[&[0, 1][..]; 100]).with_transfers();
-    simulation.connections.duration = 11;
-
-    let duration = simulation.park();
-    assert!(duration <= BUDGET_SECONDS + 2 * LIMIT_SECONDS, "{duration}");
-    assert_eq!(simulation.oldest_missing(), None);
-}
-
 #[rstest]
-#[case::one_router(1, 80)]
-#[case::few_routers(3, 30)]
-fn large_tables_may_use_the_budget(#[case] routers: usize, #[case] seconds: i64) {
+#[case::few_routers(3, 50)]
+#[case::many_routers(100, 10)]
+fn slow_transfers_complete(#[case] routers: usize, #[case] seconds: i64) {
     let mut simulation = Simulation::with_ports(&[&[0, 1][..]].repeat(routers)).with_transfers();
     simulation.connections.duration = seconds;
 
-    assert!(simulation.park() <= BUDGET_SECONDS);
+    simulation.park();
     assert_eq!(simulation.problems(0), []);
     assert_eq!(simulation.oldest_missing(), None);
 }
 
-#[rstest]
-fn endless_transfers_end_with_the_budget(#[values(1, 2, 9)] routers: usize) {
-    let mut simulation = Simulation::with_ports(&[&[0, 1][..]].repeat(routers)).with_transfers();
-    simulation.connections.duration = 3600;
-
-    assert!(simulation.park() <= BUDGET_SECONDS);
-    assert_eq!(simulation.problems(0), [TransferProblem::TimedOut]);
-}
-
-/// The stored budget ends when the last port is claimed. The second pass starts once that is up.
 #[test]
-fn last_pass_gets_no_new_budget() {
-    let mut simulation = Simulation::with_ports(&[&[0, 1]]).with_transfers();
-    let start = simulation.world.second;
-    simulation.connections.duration = BUDGET_SECONDS / 3;
+fn unreachable_peer_in_one_batch_does_not_end_the_transfers() {
+    let mut simulation = Simulation::with_ports(&[&[0, 1][..]; 9]).with_transfers();
+    simulation.connections.is_blocked = true;
     simulation.park_until_first_batch();
-    simulation.connections.duration = 3600;
-    for is_up in [false, true] {
-        simulation.world.databases.set_binding(0, Some(1), is_up);
-        simulation.world.has_changed = true;
-        simulation.wait(2);
-    }
+    simulation.wait(CONNECT_SECONDS + BARRIER_SECONDS);
+    simulation.connections.is_blocked = false;
 
     simulation.park();
-    let duration = simulation.world.second - start;
-    assert!(duration <= BUDGET_SECONDS + LIMIT_SECONDS, "{duration}");
+    assert_eq!(simulation.problems(0), [TransferProblem::Unreachable]);
+    assert!(simulation.summary(0).transferred > 0);
+}
+
+#[test]
+fn successor_that_stalls_in_every_transfer_still_gets_the_ports() {
+    let mut simulation = Simulation::with_ports(&[&[0, 1]]).with_transfers();
+    simulation.connections.duration = 20;
+    simulation.apply(&Event::Ask(0, Request::Park));
+    for _ in 0..10 {
+        simulation.wait(15);
+        simulation.apply(&Event::Fail(1, Fault::Hung, 5));
+    }
+
+    assert_eq!(simulation.count_ports(1), 1);
     assert_eq!(simulation.problems(0), [TransferProblem::TimedOut]);
 }
 
@@ -202,7 +190,7 @@ fn silent_successor_is_replaced_before_its_transfer_times_out() {
     simulation.wait(4);
     simulation.apply(&Event::Fail(1, Fault::Silent, 3600));
 
-    simulation.wait(BUDGET_SECONDS / 4);
+    simulation.wait(60);
     assert_eq!(simulation.count_ports(2), 1);
     assert_eq!(simulation.oldest_missing(), None);
 }
@@ -302,7 +290,7 @@ fn successor_that_falls_silent_in_a_transfer_gets_no_ports() {
     simulation.apply(&Event::Fail(1, Fault::Silent, 3600));
     simulation.apply(&Event::Fail(1, Fault::Uplink, 3600));
 
-    simulation.wait(BUDGET_SECONDS);
+    simulation.wait(DRAIN_SECONDS);
     assert_eq!(simulation.count_ports(0), 1);
 }
 

@@ -155,6 +155,15 @@ impl Candidate {
     }
 }
 
+impl GatewayPort {
+    /// Whether `chassis` has the highest priority, or had it until it was lowered.
+    pub fn has_primary(&self, chassis: &SystemId) -> bool {
+        let rows = self.effective().into_iter();
+        let best = rows.max_by_key(|row| (row.restored(chassis).priority, &row.chassis));
+        best.is_some_and(|row| row.chassis == *chassis)
+    }
+}
+
 /// A row as it was observed, and as it should be. If both are equal, the row is only guarded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {

@@ -6,9 +6,9 @@ use ovn_chassis_ovn::northbound::fixtures::{apply, view};
 use rstest::rstest;
 
 use super::*;
-use crate::gateway::pace::CLAIM_TIMEOUT;
 use crate::gateway::successors::tests::{plan_after_loss, plan_for, plan_with};
 use crate::gateway::successors::{FailoverCause, plan_return};
+use crate::health::RESTART_GRACE_PERIOD;
 
 /// The node has the highest priority, and its port is bound to it.
 fn bound() -> FailoverPlan {
@@ -124,17 +124,17 @@ impl Gateway {
 #[test]
 fn moves_in_batches_and_standby_rows_last() {
     let mut ports = vec!["gw2 9, gw1 5"; 2];
-    ports.extend(["gw1 9, gw2 5"; 7]);
+    ports.extend(["gw1 9, gw2 5"; 28]);
     let mut gateway = Gateway::new(&ports);
 
-    assert_eq!(gateway.finish(Direction::Away), [1, 2, 4, 0]);
+    assert_eq!(gateway.finish(Direction::Away), [1, 9, 9, 9, 0]);
     assert_eq!(
         gateway.reconcile(Direction::Away).status,
         PortStatus::Vacated
     );
     assert!(gateway.northbound.own.iter().all(|row| row.is_lowered()));
 
-    assert_eq!(gateway.finish(Direction::Back), [1, 2, 4, 0]);
+    assert_eq!(gateway.finish(Direction::Back), [1, 9, 9, 9, 0]);
     assert_eq!(
         gateway.reconcile(Direction::Back).status,
         PortStatus::Returned
@@ -154,7 +154,7 @@ fn unclaimed_port_holds_the_others(
     gateway.hosts.insert("lrp-0".to_owned(), None);
     assert_eq!(gateway.reconcile(direction).unclaimed, [""; 0]);
 
-    gateway.now += CLAIM_TIMEOUT.get();
+    gateway.now += RESTART_GRACE_PERIOD.get();
     let progress = gateway.reconcile(direction);
     assert_eq!(progress.transaction, None);
     assert_eq!(progress.unclaimed, ["lrp-0"]);
@@ -173,7 +173,7 @@ fn new_leader_waits_for_the_previous_batch() {
 }
 
 #[test]
-fn unbound_ports_are_not_paced() {
+fn unbound_ports_move_at_once() {
     let mut gateway = Gateway::new(&["gw1 9, gw2 5"; 3]);
     gateway.hosts.insert("lrp-1".to_owned(), None);
     gateway.hosts.insert("lrp-2".to_owned(), None);
@@ -181,7 +181,7 @@ fn unbound_ports_are_not_paced() {
 }
 
 #[test]
-fn failover_is_not_paced() {
+fn failover_has_no_batches() {
     let ports = ["gw1 2, gw2 1", "gw1 2, gw2 1", "gw2 3, gw1 2, gw3 1"];
     let plan = plan_after_loss("physnet1", &ports, &["lrp-0", "lrp-1"]);
     assert_eq!(begin(parking(&plan)).transaction.unwrap().steps.len(), 3);

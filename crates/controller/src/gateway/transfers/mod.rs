@@ -7,8 +7,8 @@
 //!          for the first pass.                  and the end of the move wait.
 //! ```
 //!
-//! The first pass follows the barrier, because that can take many seconds, in which the batch may
-//! grow and the copy would age. Each pass has a deadline, and the ports move whatever its result.
+//! The first pass follows the barrier, because that can take many seconds, in which the copy would
+//! age. Each pass has a deadline, and the ports move whatever its result.
 //! Nothing but the summary is stored, so a new leader skips the second pass of one batch.
 
 mod pass;
@@ -16,9 +16,10 @@ mod routes;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::jiff::Timestamp;
 use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::{
     ConnectionTransfer, MoveState, OVNChassisNode, TransferAction, TransferFailure,
@@ -32,8 +33,13 @@ use super::cloud::{Cloud, Now};
 use super::port_move::Progress;
 use super::successors::Hosts;
 
-/// After this many passes in a row have failed, a move skips that pair of gateways.
+/// After this many passes in a row have failed, a batch skips that pair of gateways.
 const MAX_FAILED_PASSES: u32 = 2;
+/// How much time one move may lose in passes that break off or have to be repeated. What is left
+/// of it is the timeout of a pass. Once none is left, a pair that is skipped stays skipped.
+const LOST_TIME_LIMIT: Duration = Duration::from_secs(60);
+/// The shortest timeout of a pass.
+const MIN_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// The input of [`Transfers::update`].
 #[derive(Clone, Copy, Debug)]
@@ -44,8 +50,6 @@ pub struct Move<'a> {
     pub is_enabled: bool,
     /// The batch that is due, if any, has passed the gate.
     pub is_cleared: bool,
-    /// What is left of the budget.
-    pub time_left: Duration,
     pub now: Now,
 }
 
@@ -76,8 +80,8 @@ pub struct Transfers {
     pass: Option<Pass>,
     /// The ports of the current batch, and where they were.
     hosts: Hosts,
-    /// The end of their share of the budget. The later batches need the rest.
-    deadline: Option<Instant>,
+    /// See [`LOST_TIME_LIMIT`].
+    lost_time: Duration,
     first_results: BTreeMap<Route, TransferResult>,
     failed_passes: BTreeMap<Route, u32>,
     /// The desired `status.lifecycle.lastTransfer`.
@@ -94,8 +98,11 @@ impl Transfers {
         progress: &mut Progress,
     ) -> Option<Wait> {
         // After a failover, the first pass would replace entries that are in use.
-        if self.stage == Stage::Before && !self.is_batch_pending(progress) {
-            self.pass = None;
+        if self.stage == Stage::Before
+            && !self.is_batch_pending(progress)
+            && let Some(pass) = &mut self.pass
+        {
+            pass.cancel();
         }
 
         loop {
@@ -106,7 +113,13 @@ impl Transfers {
                     return Some(Wait::Pass(time_left, assignments));
                 }
 
+                let duration = pass.age(input.now.monotonic);
                 let results = pass.into_results();
+                let is_outdated = self.stage == Stage::Before && !input.is_cleared;
+                if is_outdated || results.values().any(has_broken_off) {
+                    self.lost_time += duration;
+                }
+
                 let needs_barrier = self.stage == Stage::Before && results.values().any(has_failed);
                 for (route, result) in results {
                     self.record_result(cloud, route, result);
@@ -120,14 +133,21 @@ impl Transfers {
     }
 
     /// Completes the summary, unless a batch still lacks its second pass.
-    pub fn end_move(&mut self, time: Time) {
+    pub fn end_move(&mut self, now: Timestamp) {
         if self.stage != Stage::Idle {
             return;
         }
         self.failed_passes.clear();
+        self.lost_time = Duration::ZERO;
         if let Some(summary) = &mut self.summary {
-            summary.completion_time.get_or_insert(time);
+            // The API stores whole seconds.
+            let time = Timestamp::from_second(now.as_second()).unwrap_or(now);
+            summary.completion_time.get_or_insert(Time(time));
         }
+    }
+
+    fn time_left(&self) -> Duration {
+        LOST_TIME_LIMIT.saturating_sub(self.lost_time)
     }
 
     /// Whether the next batch still has a port of the first pass.
@@ -152,16 +172,13 @@ impl Transfers {
                 let batch = batch.filter(|_| input.is_enabled && input.is_cleared)?;
                 self.first_results.clear();
                 self.hosts = routes::read_hosts(cloud, batch);
-                let remaining = progress.remaining.len().max(self.hosts.len()).max(1);
-                let share = self.hosts.len() as f64 / remaining as f64;
-                self.deadline = Some(input.now.monotonic + input.time_left.mul_f64(share));
                 let routers = routes::predict(cloud, &self.hosts, batch);
                 self.start_pass(cloud, input, TransferAction::Replace, routers);
                 Some(Stage::Before)
             }
             Stage::Before => {
                 // A batch that is held up gets a new copy later, if there is time for one.
-                let is_due = input.is_cleared || input.time_left.is_zero();
+                let is_due = input.is_cleared || self.time_left().is_zero();
                 let is_copied = |port: &String| self.hosts.contains_key(port);
                 let Some(batch) = batch.filter(|_| is_due && is_pending) else {
                     return Some(Stage::InTransit);
@@ -171,6 +188,10 @@ impl Transfers {
             }
             Stage::InTransit if is_settled => {
                 let routers = routes::observe(cloud, &self.hosts);
+                let has_moved = !routers.is_empty();
+                if has_moved && !self.time_left().is_zero() {
+                    self.failed_passes.clear();
+                }
                 self.start_pass(cloud, input, TransferAction::Add, routers);
                 Some(Stage::After)
             }
@@ -186,14 +207,7 @@ impl Transfers {
         action: TransferAction,
         routers: Routers,
     ) {
-        let now = input.now.monotonic;
-        let time_left = self.deadline.unwrap_or(now).saturating_duration_since(now);
-        let budget = match action {
-            TransferAction::Replace => time_left / 2,
-            _ => time_left,
-        };
-
-        let mut pass = Pass::new(input.now, budget);
+        let mut pass = Pass::new(input.now, self.time_left().max(MIN_TIMEOUT));
         for (route, names) in routers {
             let failed = self.failed_passes.get(&route).copied().unwrap_or(0);
             if failed < MAX_FAILED_PASSES {
@@ -244,8 +258,12 @@ fn has_counted_all(result: &TransferResult) -> bool {
 /// Whether a transfer has taken time for nothing. One that was only too large has not failed: that
 /// says nothing about the gateways, or about the routers of the next batch.
 fn has_failed(result: &TransferResult) -> bool {
+    result.transferred <= 0 && has_broken_off(result)
+}
+
+fn has_broken_off(result: &TransferResult) -> bool {
     use TransferProblem::{Interrupted, TimedOut, Unreachable};
-    result.transferred <= 0 && matches!(result.problem, Some(Unreachable | TimedOut | Interrupted))
+    matches!(result.problem, Some(Unreachable | TimedOut | Interrupted))
 }
 
 /// Withdraws the transfers of a node whose moves are no longer running, if it has any.

@@ -14,10 +14,8 @@ use ovn_chassis_api::{
 
 use super::routes::Route;
 use crate::gateway::cloud::{Cloud, Now};
-use crate::gateway::pace::time_until;
+use crate::gateway::wait::time_until;
 
-/// The time that a transfer gets even if the budget has none left for it.
-const MIN_TIMEOUT: Duration = Duration::from_secs(12);
 /// The time for an assignment to reach the agent, and for its result to come back.
 const REPORT_DELAY: Duration = Duration::from_secs(3);
 
@@ -39,17 +37,20 @@ pub struct Pass {
 }
 
 impl Pass {
-    /// `budget` is the part of the move's budget that the pass may use.
-    pub fn new(start: Now, budget: Duration) -> Self {
+    pub fn new(start: Now, timeout: Duration) -> Self {
         Self {
             start,
-            timeout: budget.max(MIN_TIMEOUT),
+            timeout,
             transfers: BTreeMap::new(),
             routers: 0,
             pending: BTreeMap::new(),
             results: BTreeMap::new(),
             truncated: BTreeSet::new(),
         }
+    }
+
+    pub fn age(&self, now: Instant) -> Duration {
+        now - self.start.monotonic
     }
 
     /// Adds a transfer. `action` is that of the destination.
@@ -118,6 +119,13 @@ impl Pass {
             }
         }
         time_left.filter(|_| !self.pending.is_empty())
+    }
+
+    /// Ends the transfers that have no result yet.
+    pub fn cancel(&mut self) {
+        for route in std::mem::take(&mut self.pending).into_keys() {
+            self.fail(route, TransferProblem::TimedOut);
+        }
     }
 
     /// Replaces the earlier transfers of this move, and keeps those of other moves.

@@ -116,39 +116,6 @@ fn batch_waits_until_both_gateways_are_idle() {
 }
 
 #[test]
-fn rest_moves_together_when_the_budget_ends() {
-    let flags = ["--job-deadline-seconds", "5"];
-    let (world, [a, b]) = gateways(["rest-a", "rest-b"], &flags, &[]);
-
-    annotate(&world, "rest-a", PARK_ANNOTATION, Some("true"));
-    wait_preferred(&world, PORTS[0], &b);
-    release_port(&world, PORTS[0]);
-    world.wait_reconciled_after(Duration::from_secs(4));
-    assert_eq!(priorities(&world, &a), [0, 9, 9, 9]);
-
-    bind_port(&world, PORTS[0], &b);
-    wait_for_message(
-        &world,
-        "rest-a",
-        &["last 3 gateway ports of node rest-a", "its 4s"],
-    );
-    assert_eq!(priorities(&world, &a), [0; 4]);
-}
-
-#[test]
-fn outage_of_northd_does_not_use_the_budget() {
-    let flags = ["--job-deadline-seconds", "10"];
-    let (world, [a, b]) = gateways(["away-a", "away-b"], &flags, &[timers::CLAIM_TIMEOUT]);
-
-    annotate(&world, "away-a", PARK_ANNOTATION, Some("true"));
-    wait_preferred(&world, PORTS[0], &b);
-    world.wait_reconciled_after(Duration::from_secs(8));
-    bind_port(&world, PORTS[0], &b);
-    wait_preferred(&world, PORTS[1], &b);
-    assert_eq!(priorities(&world, &a), [0, 0, 0, 9]);
-}
-
-#[test]
 fn unclaimed_park_is_undone() {
     let (mut world, [a, b]) = gateways(["undo-a", "undo-b"], &[], &[timers::CLAIM_TIMEOUT]);
 

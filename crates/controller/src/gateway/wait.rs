@@ -1,0 +1,35 @@
+//! Limits for the waits of a move. Pure. The caller passes the current time.
+
+use std::time::{Duration, Instant};
+
+/// Returns the time until `deadline`, or `None` once it has passed.
+pub fn time_until(deadline: Instant, now: Instant) -> Option<Duration> {
+    (now < deadline).then(|| deadline - now)
+}
+
+/// The total time that a move has waited for one cause.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TotalWait {
+    total: Duration,
+    started_at: Option<Instant>,
+}
+
+impl TotalWait {
+    /// Starts another wait, and returns how long it may last. Returns `None` if the earlier ones
+    /// have reached `limit`.
+    pub fn start(&mut self, limit: Duration, now: Instant) -> Option<Duration> {
+        self.stop(now);
+        if self.total >= limit {
+            return None;
+        }
+        self.started_at = Some(now);
+        Some(limit - self.total)
+    }
+
+    /// Adds the current wait, if any, to the total.
+    pub fn stop(&mut self, now: Instant) {
+        if let Some(started_at) = self.started_at.take() {
+            self.total += now - started_at;
+        }
+    }
+}
