@@ -71,7 +71,7 @@ class Router:
 class Cloud:
     """All `routers` start on the first of the `gateways`."""
 
-    def __init__(self, directory, router_count, successor_count):
+    def __init__(self, directory, router_count, successor_count, vlan):
         self.directory = directory
         self.central = Host(directory, "central")
         self._start_central()
@@ -82,6 +82,8 @@ class Cloud:
         self.upstream = Host(directory, "upstream")
         self._plug(self.upstream, "ext")
         self.upstream.run(f"ip address add {UPSTREAM_IP}/16 dev ext")
+        if vlan:
+            self._use_vlan(vlan)
 
         self.routers = [Router(number) for number in range(router_count)]
         self._create_routers()
@@ -165,6 +167,15 @@ class Cloud:
         port = f"{switch}-{host.name}"
         host.connect(switch, self.central, port)
         self.central.run(f"ip link set {port} master {switch}")
+
+    def _use_vlan(self, vlan):
+        """The gateways get trunks, and the upstream router an access port."""
+        central = self.central
+        self.nbctl(f"set Logical_Switch_Port provnet tag_request={vlan}")
+        central.run("ip link set ext type bridge vlan_filtering 1")
+        central.run(f"bridge vlan add dev ext-{self.upstream.name} vid {vlan} pvid untagged")
+        for gateway in self.gateways:
+            central.run(f"bridge vlan add dev ext-{gateway.name} vid {vlan}")
 
     def _add_bridge(self, host, switch):
         self._plug(host, switch)

@@ -79,6 +79,7 @@ def parse_arguments():
     parser.add_argument("--routers", type=int, required=True)
     parser.add_argument("--successors", type=int, choices=range(1, 10), required=True)
     parser.add_argument("--repetitions", type=int, required=True)
+    parser.add_argument("--vlan", type=int, required=True)
     parser.add_argument("strategies", nargs="+", choices=STRATEGIES)
     arguments = parser.parse_args()
     if arguments.routers < 2:
@@ -93,7 +94,7 @@ def main():
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
     hide_namespaces()
 
-    cloud = Cloud(arguments.directory, arguments.routers, arguments.successors)
+    cloud = Cloud(arguments.directory, arguments.routers, arguments.successors, arguments.vlan)
     traffic = Traffic(cloud)
     wait_for_ports(cloud, cloud.gateways[:1])
     traffic.start()
@@ -104,6 +105,7 @@ def main():
 
     version = cloud.central.run("ovn-controller --version").split()[1]
     print(f"\nOVN {version}, {arguments.routers} routers, {arguments.successors} successors")
+    print(f"VLAN {arguments.vlan}" if arguments.vlan else "Flat network")
     print("Userspace datapath, bfd-mult=60, no transfer of connections")
     print(ROW.format("strategy", "move", "duration", *DIRECTIONS, "idle", "batches", "measured"))
     for strategy in arguments.strategies * arguments.repetitions:

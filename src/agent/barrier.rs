@@ -30,7 +30,8 @@ pub async fn pass_barriers(
 ) -> Infallible {
     loop {
         changed.mark_unchanged();
-        let barrier = cache.get(key).and_then(|node| node.lifecycle().barrier);
+        let node = cache.get(key);
+        let barrier = node.as_ref().and_then(|node| node.lifecycle().barrier);
         if barrier == *publish.borrow() {
             // The sender outlives this loop, so `changed` cannot fail.
             let _ = changed.changed().await;
@@ -40,10 +41,32 @@ pub async fn pass_barriers(
         let requested_at = Instant::now();
         let is_old = |result: &ProbeResult| result.is_older_than(requested_at);
         wait_until_idle(dirs).await;
+        if node.is_some_and(|node| needs_recompute(&node, *publish.borrow())) {
+            recompute(dirs).await;
+            wait_until_idle(dirs).await;
+        }
         while probes.borrow().values().any(is_old) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         publish.send_replace(barrier);
+    }
+}
+
+/// `passed` is the latest barrier that this agent has passed. The status may not show it yet.
+fn needs_recompute(node: &OVNChassisNode, passed: Option<i64>) -> bool {
+    let passed = passed.unwrap_or(node.passed_barrier());
+    node.lifecycle().recompute_barrier > Some(passed)
+}
+
+/// An `ovn-controller` has no record of the ports that it had claimed before its restart. If it
+/// learns of such a port's new priorities and of its new chassis at once, it keeps the port's flows
+/// and goes on answering ARP requests (`consider_nonvif_lport_` in `controller/binding.c`).
+async fn recompute(dirs: &RunDirs) {
+    let command = "inc-engine/recompute";
+    let request = Daemon::OvnController.call_any_instance(dirs, command, REQUEST_TIMEOUT);
+    match request.await {
+        Ok(_) => tracing::info!("gateway ports have left: ovn-controller recomputes its flows"),
+        Err(error) => tracing::warn!("cannot make ovn-controller recompute its flows: {error}"),
     }
 }
 

@@ -11,6 +11,7 @@
 //! works from its cache. It reverts shared settings that break the node, see `verification`.
 //! Beside external daemons, it writes only the gateway flag, see `mode`.
 
+mod announcements;
 mod apply;
 mod args;
 mod barrier;

@@ -74,11 +74,6 @@ async fn request_move(node: &Node) -> Option<String> {
 
     let mut response_timeout = RESPONSE_TIMEOUT.get();
     let repeat_interval = response_timeout / 2;
-    let reply = Daemon::OvsVswitchd.call(&node.dirs, "version", repeat_interval);
-    if let Err(error) = reply.await {
-        return Some(format!("ovs-vswitchd is not responding: {error}"));
-    }
-
     let mut request = StopRequest {
         id: uptime().as_millis().try_into().unwrap_or_default(),
         generation: 1,

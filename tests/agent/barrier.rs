@@ -50,3 +50,21 @@ fn busy_daemon_holds_the_barrier(#[case] daemon: &str, #[case] condition: &str) 
         has_passed(&fixture, 2)
     });
 }
+
+#[test]
+fn ovn_controller_recomputes_once_for_a_request() {
+    let fixture = Fixture::applied("barrier-recompute");
+    let _vswitchd = fixture.world.node(NODE).start_vswitchd();
+    let _controller = fixture.start_ovn_controller();
+    let count_recomputes = || fixture.agent_log().matches("recomputes its flows").count();
+
+    for (barrier, recompute_barrier, expected) in [(1, None, 0), (3, Some(2), 1), (4, Some(2), 1)] {
+        let lifecycle = json!({"barrier": barrier, "recomputeBarrier": recompute_barrier});
+        let status = json!({"lifecycle": lifecycle});
+        fixture.world.merge_node_status(NODE, status);
+        poll_until_true("the barrier", DEFAULT_TIMEOUT, || {
+            has_passed(&fixture, barrier)
+        });
+        assert_eq!(count_recomputes(), expected);
+    }
+}

@@ -7,6 +7,7 @@
     reason = "tests fail by panicking"
 )]
 
+mod announcements;
 mod barrier;
 mod checks;
 mod failures;

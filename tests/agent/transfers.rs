@@ -104,13 +104,17 @@ impl Gateways {
     /// Assigns a transfer from the first gateway to the second, which learns of it first. Returns
     /// its result.
     fn transfer(&self, id: &str, action: &str) -> Value {
-        for (index, peer, action) in [(1, 0, action), (0, 1, "Send")] {
+        let sending = match action {
+            "Add" => "SendAndDelete",
+            _ => "Send",
+        };
+        for (index, peer, action) in [(1, 0, action), (0, 1, sending)] {
             let endpoint = self.status(peer)["transferEndpoint"].take();
             let transfer = json!({
                 "id": id,
                 "moveOf": "id-a",
                 "action": action,
-                "timeoutSeconds": 12,
+                "timeoutSeconds": 60,
                 "address": format!("{}:{}", self.ip(peer), endpoint["port"]),
                 "fingerprint": endpoint["fingerprint"],
                 "routers": ["lr0"],
@@ -156,6 +160,7 @@ fn successor_gets_both_zones_of_a_router() {
     gateways.seed(dnat, 2);
     assert_eq!(gateways.transfer("second", "Add")["transferred"], 5);
     assert_eq!(gateways.count_entries(1), [3, 2]);
+    assert_eq!(gateways.count_entries(0), [0, 0]);
     assert!(gateways.is_listening());
 
     for node in NODES {
@@ -172,20 +177,23 @@ fn result_says_why_connections_are_missing() {
     let gateways = Gateways::start("agent-no-transfer", 2);
     gateways.seed(gateways.zones(0)[0], 3);
 
-    for (node, change, problem, missed) in [
+    for (node, change, mut expected) in [
         (
             NODES[1],
             "external_ids:ct-zone-lr0_snat=0",
-            "ZoneMissing",
-            3,
+            json!({"transferred": 0, "missed": 3, "problem": "ZoneMissing"}),
         ),
-        (NODES[0], "datapath_type=netdev", "ConntrackUnavailable", 0),
+        (
+            NODES[0],
+            "datapath_type=netdev",
+            json!({"transferred": 0, "problem": "ConntrackUnavailable"}),
+        ),
     ] {
         gateways
             .world
             .node(node)
             .vsctl(&["set", "Bridge", "br-int", change]);
-        let expected = json!({"id": node, "transferred": 0, "missed": missed, "problem": problem});
+        expected["id"] = json!(node);
         assert_eq!(gateways.transfer(node, "Replace"), expected);
     }
 }
@@ -210,8 +218,8 @@ fn duration_and_memory() {
 
     for (id, action) in [
         ("first", "Replace"),
+        ("again", "Replace"),
         ("second", "Add"),
-        ("return", "Replace"),
     ] {
         let start = Instant::now();
         let result = gateways.transfer(id, action);

@@ -52,6 +52,7 @@ const AGENT_ORDER: &[&str] = &[
     "health",
     "gateway_probe",
     "barrier",
+    "announcements",
     "stop_requests",
     "transfers",
     "verification",

@@ -68,6 +68,7 @@ fn move_waits_for_both_passes_and_reports_them() {
 
     move_ports(&world, &[PORT], &b);
     let [source, _] = wait_for_transfer(&world, "Add");
+    assert_eq!(source["action"], "SendAndDelete");
     world.wait_reconciled_after(VACATED_SETTLE_PERIOD);
     wait_for_phase(&world, NODES[0], "MovingTraffic");
     report(json!({"id": source["id"], "transferred": 9, "missed": 2, "problem": "TableFull"}));
@@ -103,5 +104,9 @@ fn move_waits_for_both_passes_and_reports_them() {
     world.merge_node_status(NODES[1], json!({"transferEndpoint": null}));
     let unpark = spawn_in_namespace(&world, "unpark transfer-a");
     move_ports(&world, &[PORT], &a);
-    assert_exit(unpark, 0, &["transferred 0 connections; NotOffered"]);
+    assert_exit(
+        unpark,
+        0,
+        &["transferred 0 connections, incomplete for 1 router; NotOffered"],
+    );
 }

@@ -2,6 +2,8 @@
 
 use std::process::Command;
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use rstest::rstest;
 use test_support::daemon::{Daemon, run};
 use test_support::kube_api::POD;
@@ -102,6 +104,23 @@ fn daemons_run_until_the_port_has_left(#[case] keeps_label: bool) {
     assert_eq!(has_gateway_flag(world, NODE), keeps_label);
     let lifecycle = &world.chassis_node(NODE).unwrap()["status"]["lifecycle"];
     assert!(lifecycle["holdDown"].is_null(), "a deletion is no failure");
+}
+
+#[test]
+fn ports_leave_a_switch_that_does_not_respond() {
+    let mut cloud = Cloud::with_successor();
+    let pid = Pid::from_raw(cloud.vswitchd.pid().unwrap().try_into().unwrap());
+    kill(pid, Signal::SIGSTOP).unwrap();
+    let hook = cloud.pre_stop("ovs-vswitchd").start();
+    poll_until_true("the request", DEFAULT_TIMEOUT, || {
+        cloud.world.chassis_node(NODE).unwrap()["status"]["stopRequest"].is_object()
+    });
+
+    kill(pid, Signal::SIGCONT).unwrap();
+    wait_lowered(&cloud.world, ID);
+    bind_port(&cloud.world, "lr0-p0", OTHER);
+    let log = cloud.wait_for_stop(hook);
+    assert!(!log.contains("may have stayed"), "{log}");
 }
 
 #[test]

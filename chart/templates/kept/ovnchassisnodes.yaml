@@ -583,6 +583,31 @@ spec:
               lifecycle:
                 description: The node's lifecycle phase and drain progress. Written by the controller.
                 properties:
+                  announcements:
+                    description: |-
+                      The MAC addresses of the ports that have just moved to the node. The agent announces each
+                      one once, when it is added to the list.
+                    items:
+                      description: One frame that tells the switches of a physical network where a MAC address is.
+                      properties:
+                        localnetPort:
+                          description: Name of the logical switch port of type `localnet` that leads to the network.
+                          maxLength: 4096
+                          type: string
+                        mac:
+                          description: MAC address of the router port.
+                          maxLength: 4096
+                          type: string
+                        vlan:
+                          description: VLAN ID of the network. Unset for a flat network.
+                          format: int32
+                          type: integer
+                      required:
+                      - localnetPort
+                      - mac
+                      type: object
+                    maxItems: 256
+                    type: array
                   barrier:
                     description: |-
                       Incremented before gateway ports move from or to the node. They move once the agent has
@@ -765,10 +790,15 @@ spec:
                           type: object
                         maxItems: 64
                         type: array
+                      incompleteRouters:
+                        default: 0
+                        description: |-
+                          Number of routers whose transfer was skipped or cut short. An unknown number of their
+                          connections is in neither of the other counts.
+                        format: int64
+                        type: integer
                       missed:
-                        description: >-
-                          Number of those that they are known to lack. A transfer that fails cannot count
-                          them.
+                        description: Number of those that they are known to lack.
                         format: int64
                         type: integer
                       transferred:
@@ -783,6 +813,11 @@ spec:
                     description: Time of the last phase change.
                     format: date-time
                     type: string
+                  lostBFD:
+                    description: |-
+                      `ovs-vswitchd` does not respond, and no other gateway sees its BFD sessions. Otherwise a
+                      switch that does not respond is taken to be busy, and keeps its gateway ports.
+                    type: boolean
                   message:
                     description: Human-readable details about the phase.
                     maxLength: 4096
@@ -886,6 +921,12 @@ spec:
                     description: Machine-readable, CamelCase reason for the phase.
                     maxLength: 4096
                     type: string
+                  recomputeBarrier:
+                    description: |-
+                      The latest `barrier` that was requested because gateway ports have left the node. Before the
+                      agent passes it, `ovn-controller` recomputes its flows, which removes any of those ports.
+                    format: int64
+                    type: integer
                   remainingBindings:
                     description: Number of gateway ports that are still bound to the node.
                     format: int32
@@ -921,10 +962,12 @@ spec:
                       properties:
                         action:
                           description: |-
-                            `Send` on the old gateway. On the new one, `Replace` before the ports move, and `Add`
-                            afterwards, which keeps the entries that it has.
+                            On the old gateway `Send`, or `SendAndDelete` once it no longer needs its entries. On the
+                            new one, `Replace` before the ports move, and `Add` afterwards, which keeps the entries that
+                            it has.
                           enum:
                           - Send
+                          - SendAndDelete
                           - Replace
                           - Add
                           type: string
@@ -952,7 +995,7 @@ spec:
                           maxItems: 2000
                           type: array
                         timeoutSeconds:
-                          description: How long the transfer may take while it makes progress.
+                          description: Deadline for the whole transfer, including the time to connect.
                           format: int32
                           type: integer
                       required:
@@ -1098,7 +1141,9 @@ spec:
                     maxLength: 64
                     type: string
                   port:
-                    description: TCP port on `spec.nodeIP`. It is open only while the node has a `Send` transfer.
+                    description: >-
+                      TCP port on `spec.nodeIP`. It is open only while the node has connections to
+                      send.
                     format: int32
                     type: integer
                 required:
@@ -1117,7 +1162,9 @@ spec:
                       maxLength: 12
                       type: string
                     missed:
-                      description: Number of those that it is known to lack.
+                      description: |-
+                        Number of those that it lacks. Unset if the transfer is incomplete, so that the number is
+                        unknown.
                       format: int32
                       type: integer
                     problem:
@@ -1142,7 +1189,6 @@ spec:
                       type: integer
                   required:
                   - id
-                  - missed
                   - transferred
                   type: object
                 maxItems: 64

@@ -37,6 +37,7 @@ pub use chassis::status::*;
 pub use chassis::*;
 pub use external::central::*;
 pub use external::certificate_request::*;
+pub use node::announcement::*;
 pub use node::lifecycle::*;
 pub use node::placement::*;
 pub use node::probe::*;

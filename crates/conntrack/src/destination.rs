@@ -60,7 +60,10 @@ pub async fn pull(
     result.unwrap_or(Err(PullError::TimedOut))
 }
 
-async fn connect(host: &Host, transfer: &Transfer) -> io::Result<impl AsyncBufRead + Unpin> {
+pub(crate) async fn connect(
+    host: &Host,
+    transfer: &Transfer,
+) -> io::Result<impl AsyncBufRead + Unpin> {
     let mut last_error = io::Error::from(ErrorKind::TimedOut);
     let attempts = (|| connect_once(host, transfer))
         .retry(CONNECT_BACKOFF)
@@ -121,15 +124,17 @@ impl<'a> Receiver<'a> {
     /// Reads the messages that follow [`Message::Accepted`].
     pub async fn run(&mut self, mut stream: impl AsyncBufRead + Unpin) -> Result<(), PullError> {
         loop {
-            let message = timeout(self.host.limits.idle_timeout, wire::read(&mut stream)).await;
-            let message = message.map_err(|_| PullError::TimedOut)?;
+            let message = wire::read(&mut stream).await;
             match message.map_err(PullError::Interrupted)? {
-                Message::Entry { zone, entry }
-                    if self.transfer.zones.contains(&zone) && entry.has_one_family() =>
-                {
+                Message::Entry { zone, entry } if self.is_valid(&zone, &entry) => {
                     self.pending.push((zone, entry));
                 }
-                Message::Entry { .. } | Message::Accepted => return Err(PullError::InvalidEntry),
+                Message::Closed { zone, entry } if self.is_valid(&zone, &entry) => {
+                    self.expire(&zone, entry).map_err(PullError::Table)?;
+                }
+                Message::Entry { .. } | Message::Closed { .. } | Message::Accepted => {
+                    return Err(PullError::InvalidEntry);
+                }
                 Message::Unavailable => return Err(PullError::SourceUnavailable),
                 Message::End {
                     unsupported,
@@ -150,13 +155,28 @@ impl<'a> Receiver<'a> {
         }
     }
 
+    fn is_valid(&self, zone: &str, entry: &Entry) -> bool {
+        self.transfer.zones.contains(zone) && entry.has_one_family()
+    }
+
+    fn find_zone(&self, name: &str) -> Option<u16> {
+        self.host.zones.borrow().as_ref()?.number(name)
+    }
+
+    /// Without this, the copy of a connection that closed on the source would stay for days.
+    fn expire(&mut self, zone: &str, entry: Entry) -> io::Result<()> {
+        match self.find_zone(zone) {
+            Some(zone) => self.table.expire(&[(zone, entry)]),
+            None => Ok(()),
+        }
+    }
+
     /// Looks up the zones only now, because a number may go to another zone during the transfer.
     fn insert_pending(&mut self) -> io::Result<()> {
         let has_room = self.table.read_usage()? < self.host.limits.max_table_usage;
         let mut entries = Vec::new();
-        for (name, entry) in self.pending.drain(..) {
-            let zones = self.host.zones.borrow();
-            match zones.as_ref().and_then(|zones| zones.number(&name)) {
+        for (name, entry) in std::mem::take(&mut self.pending) {
+            match self.find_zone(&name) {
                 Some(zone) => entries.push((zone, entry)),
                 None => self.counts.without_zone += 1,
             }

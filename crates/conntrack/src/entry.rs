@@ -89,6 +89,9 @@ pub enum Connection {
     Open(Entry),
     /// It is open, but cannot be copied.
     Unsupported,
-    /// It is unanswered, in its handshake, or closed.
+    /// A TCP connection that both ends have closed, or one has reset. The entry has the state
+    /// `Established`, as an earlier copy may, and the short timeout of a closed connection.
+    Closed(Entry),
+    /// It is unanswered, or in its handshake.
     Inactive,
 }

@@ -6,7 +6,7 @@
 //! ```text
 //! destination                              source
 //!     │ ── TLS 1.3, both keys pinned ───────► │
-//!     │ ── the ID of the transfer ──────────► │  dumps its table once
+//!     │ ── the ID of the transfer ──────────► │  walks its table, once for all transfers
 //!     │ ◄── zone name and entry, repeated ─── │
 //!  inserts them into its own zone of that name
 //! ```
@@ -29,6 +29,7 @@ mod source;
 mod table;
 mod tls;
 mod transfer;
+mod walk;
 mod wire;
 mod zones;
 

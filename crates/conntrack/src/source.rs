@@ -1,6 +1,6 @@
 //! The end of a transfer that has the entries.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
@@ -9,14 +9,12 @@ use std::time::Duration;
 use tokio::io::BufReader;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
-use tokio::task::{AbortHandle, JoinSet, yield_now};
-use tokio::time::{sleep, timeout};
-use tokio_rustls::server::TlsStream;
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::entry::Connection;
-use crate::table::Table;
 use crate::tls::Identity;
 use crate::transfer::{Host, Transfer};
+use crate::walk::{self, Destination, Stream};
 use crate::wire::{self, Message};
 
 /// A further connection from the same address ends the oldest one. Other processes on the peer
@@ -24,10 +22,11 @@ use crate::wire::{self, Message};
 const MAX_HANDSHAKES_PER_ADDRESS: usize = 4;
 const LISTEN_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-type Stream = BufReader<TlsStream<TcpStream>>;
-
 /// Serves each of the `transfers` once, and only while it is listed. The port is closed while there
 /// are none. Errors are logged.
+///
+/// Transfers that are listed together share one walk of the table. It starts once all of their
+/// destinations have connected, or the first has waited for [`crate::Limits::connect_timeout`].
 pub async fn serve(host: Host, mut transfers: watch::Receiver<Vec<Transfer>>) -> Infallible {
     while transfers.wait_for(|all| !all.is_empty()).await.is_ok() {
         if let Err(error) = listen(&host, &mut transfers).await {
@@ -46,6 +45,7 @@ async fn listen(host: &Host, transfers: &mut watch::Receiver<Vec<Transfer>>) -> 
     server.set_transfers(transfers.borrow_and_update().clone());
 
     while !server.transfers.is_empty() {
+        let walk_at = server.schedule_walk(host);
         tokio::select! {
             biased;
             result = transfers.changed() => {
@@ -53,11 +53,15 @@ async fn listen(host: &Host, transfers: &mut watch::Receiver<Vec<Transfer>>) -> 
                 server.set_transfers(transfers.borrow_and_update().clone());
             }
             Some(result) = server.handshakes.join_next() => match result {
-                Ok(Ok((stream, transfer))) => server.start_sending(host, stream, transfer),
+                Ok(Ok((stream, transfer))) => server.accept(stream, transfer).await,
                 Ok(Err(error)) => tracing::debug!("rejected a connection: {error}"),
                 Err(_) => {}
             },
-            Some(_) = server.senders.join_next() => {}
+            () = sleep_until(walk_at.unwrap_or_else(Instant::now)), if walk_at.is_some() => {
+                let destinations = std::mem::take(&mut server.waiting);
+                server.walks.spawn(walk::run(host.clone(), destinations, transfers.clone()));
+            }
+            Some(_) = server.walks.join_next() => {}
             result = listener.accept() => {
                 let (stream, address) = result?;
                 server.start_handshake(host, stream, address.ip());
@@ -72,22 +76,32 @@ struct Server {
     transfers: Vec<Transfer>,
     handshakes: JoinSet<io::Result<(Stream, Transfer)>>,
     handshakes_by_address: BTreeMap<IpAddr, VecDeque<AbortHandle>>,
-    senders: JoinSet<()>,
-    /// The transfers that have been accepted, by ID.
-    started: BTreeMap<String, AbortHandle>,
+    /// The IDs of the transfers that have been accepted.
+    accepted: BTreeSet<String>,
+    /// Those whose walk has yet to start, in the order in which they connected.
+    waiting: Vec<Destination>,
+    walks: JoinSet<()>,
 }
 
 impl Server {
     fn set_transfers(&mut self, transfers: Vec<Transfer>) {
-        let is_withdrawn = |id: &String, _: &mut _| transfers.iter().all(|other| other.id != *id);
-        for (_, sender) in self.started.extract_if(.., is_withdrawn) {
-            sender.abort();
-        }
+        let is_listed = |id: &String| transfers.iter().any(|other| other.id == *id);
+        self.accepted.retain(is_listed);
+        self.waiting.retain(|peer| is_listed(&peer.transfer.id));
         self.transfers = transfers;
     }
 
     fn is_pending(&self, transfer: &Transfer) -> bool {
-        self.transfers.contains(transfer) && !self.started.contains_key(&transfer.id)
+        self.transfers.contains(transfer) && !self.accepted.contains(&transfer.id)
+    }
+
+    /// Returns when to start the walk for the destinations that are waiting, if there are any.
+    fn schedule_walk(&self, host: &Host) -> Option<Instant> {
+        let connected_at = self.waiting.first()?.connected_at;
+        match self.transfers.iter().any(|other| self.is_pending(other)) {
+            true => Some(connected_at + host.limits.connect_timeout),
+            false => Some(connected_at),
+        }
     }
 
     /// Closes the connection unread, unless a transfer to that address is pending.
@@ -111,20 +125,14 @@ impl Server {
         }
     }
 
-    fn start_sending(&mut self, host: &Host, mut stream: Stream, transfer: Transfer) {
-        if !self.is_pending(&transfer) {
-            return;
+    async fn accept(&mut self, mut stream: Stream, transfer: Transfer) {
+        // The send buffer is empty, so this write does not wait for the peer.
+        if self.is_pending(&transfer)
+            && wire::write(&mut stream, &[Message::Accepted]).await.is_ok()
+        {
+            self.accepted.insert(transfer.id.clone());
+            self.waiting.push(Destination::new(transfer, stream));
         }
-        let id = transfer.id.clone();
-        let host = host.clone();
-        let sender = self.senders.spawn(async move {
-            let result = timeout(transfer.timeout, send(&host, &transfer, &mut stream)).await;
-            if let Err(error) = result.map_err(io::Error::from).flatten() {
-                let peer = transfer.address.ip();
-                tracing::warn!("cannot transfer connections to {peer}: {error}");
-            }
-        });
-        self.started.insert(id, sender);
     }
 }
 
@@ -142,48 +150,4 @@ async fn authenticate(
     let mut expected = expected.into_iter();
     let transfer = expected.find(|t| t.id == id && t.fingerprint == fingerprint);
     Ok((stream, transfer.ok_or(ErrorKind::PermissionDenied)?))
-}
-
-async fn send(host: &Host, transfer: &Transfer, stream: &mut Stream) -> io::Result<()> {
-    wire::write(stream, &[Message::Accepted]).await?;
-    let result = send_entries(host, transfer, stream).await;
-    if result.is_err() {
-        // This fails too if the connection is the cause.
-        let _ = wire::write(stream, &[Message::Unavailable]).await;
-    }
-    result
-}
-
-async fn send_entries(host: &Host, transfer: &Transfer, stream: &mut Stream) -> io::Result<()> {
-    let has_all_zones = match &*host.zones.borrow() {
-        Some(zones) => transfer.zones.iter().all(|z| zones.number(z).is_some()),
-        None => return Err(io::Error::other("the datapath is not the kernel's")),
-    };
-    // A number may go to another zone during the dump, so it is looked up each time.
-    let select_zone = |number| {
-        let zones = host.zones.borrow();
-        transfer.zones.get(zones.as_ref()?.name(number)?).cloned()
-    };
-
-    let mut table = Table::open()?;
-    table.start_dump()?;
-    let mut unsupported = 0;
-    while let Some(connections) = table.read_dump(select_zone)? {
-        let mut messages = Vec::new();
-        for (zone, connection) in connections {
-            match connection {
-                Connection::Open(entry) => messages.push(Message::Entry { zone, entry }),
-                Connection::Unsupported => unsupported += 1,
-                Connection::Inactive => {}
-            }
-        }
-        wire::write(stream, &messages).await?;
-        yield_now().await;
-    }
-
-    let end = Message::End {
-        unsupported,
-        has_all_zones,
-    };
-    wire::write(stream, &[end]).await
 }

@@ -23,10 +23,10 @@ pub struct Host {
 /// What one transfer may take.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// The time until the source has accepted the transfer, which it may learn of last.
+    /// How long each end waits for the other to connect. Either may learn of the transfer last.
     pub connect_timeout: Duration,
-    /// How long the source may send nothing after that.
-    pub idle_timeout: Duration,
+    /// How long a destination may accept no data. The other destinations wait meanwhile.
+    pub write_timeout: Duration,
     /// Nothing is inserted while this fraction of `nf_conntrack_max` is in use. A full table would
     /// drop new connections in all zones, including those of the host itself.
     pub max_table_usage: f64,
@@ -36,7 +36,7 @@ impl Default for Limits {
     fn default() -> Self {
         Self {
             connect_timeout: Duration::from_secs(6),
-            idle_timeout: Duration::from_secs(12),
+            write_timeout: Duration::from_secs(12),
             max_table_usage: 0.8,
         }
     }
@@ -55,6 +55,9 @@ pub struct Transfer {
     pub zones: BTreeSet<String>,
     /// The time for the whole transfer.
     pub timeout: Duration,
+    /// Set at a source that no longer has the traffic. It deletes the entries that it has sent, and
+    /// tells the destination which connections have closed since the previous transfer.
+    pub is_final: bool,
 }
 
 /// What to do if the destination has an entry with the same addresses and ports.

@@ -24,6 +24,11 @@ pub enum Message {
         zone: String,
         entry: Entry,
     },
+    /// See [`crate::entry::Connection::Closed`].
+    Closed {
+        zone: String,
+        entry: Entry,
+    },
     /// The last message, if the source cannot read its table.
     Unavailable,
     /// The last message otherwise.

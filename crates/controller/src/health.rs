@@ -117,6 +117,9 @@ pub struct Assessment {
     pub follows: Answer,
     /// It does not follow for a reason that ends within [`RESTART_GRACE_PERIOD`].
     pub is_restarting: bool,
+    /// Its daemons have no failure other than that they do not respond, and no other gateway has
+    /// lost its BFD session with it.
+    pub is_busy: bool,
     /// Set while a preStop hook is about to stop its switch.
     pub stop: Option<StopKind>,
     /// It does not follow because of `ovn-match-northd-version`.
@@ -212,6 +215,7 @@ pub fn assess(evidence: Evidence<'_>) -> Assessment {
         failed_networks: find_failed_networks(node),
         follows: Answer::Yes,
         is_restarting: false,
+        is_busy: false,
         stop: None,
         is_paused: false,
         has_run,
@@ -229,6 +233,7 @@ pub fn assess(evidence: Evidence<'_>) -> Assessment {
     }
 
     assessment.forwards = evidence.forwards();
+    assessment.is_busy = evidence.is_busy();
     assessment.stop = evidence.find_stop();
     let pause = node.condition(VERSIONS_COMPATIBLE);
     let pause = pause.filter(|condition| NodeReason::PausedByVersionPin.matches(condition));
@@ -340,10 +345,12 @@ impl<'a> Evidence<'a> {
             && self.is_lasting(failure)
         {
             return match NodeReason::of(failure) {
-                Some(NodeReason::FlowRestoreOverdue | NodeReason::NotResponding) => {
+                Some(NodeReason::FlowRestoreOverdue) => Answer::No(quote(failure)),
+                Some(NodeReason::NotResponding) if !self.is_seen_by_peers() => {
                     Answer::No(quote(failure))
                 }
-                // ovs-vswitchd keeps forwarding without its database, or with a broken bridge.
+                // ovs-vswitchd keeps forwarding while its main thread is busy, without its
+                // database, or with a broken bridge.
                 _ => Answer::Unknown(quote(failure)),
             };
         }
@@ -353,6 +360,19 @@ impl<'a> Evidence<'a> {
             }
             _ => Answer::Yes,
         }
+    }
+
+    /// Only the BFD sessions of gateways are checked.
+    fn is_seen_by_peers(&self) -> bool {
+        let placement = &self.chassis_node.lifecycle().placement;
+        placement.has_gateway_rows && !placement.lost_bfd
+    }
+
+    fn is_busy(&self) -> bool {
+        let is_slow = |failure| NodeReason::NotResponding.matches(failure);
+        self.is_seen_by_peers()
+            && self.daemon_failures().next().is_some()
+            && self.daemon_failures().all(is_slow)
     }
 
     fn find_lasting_failure(&self) -> Option<&'a Condition> {
@@ -417,6 +437,12 @@ impl<'a> Evidence<'a> {
             }
         }
     }
+}
+
+/// Whether the agent reports that `ovs-vswitchd` does not answer on its control socket.
+pub fn has_unresponsive_switch(node: &OVNChassisNode) -> bool {
+    let condition = node.condition(OVS_READY);
+    condition.is_some_and(|condition| NodeReason::NotResponding.matches(condition))
 }
 
 /// Whether the condition of this type is about Open vSwitch or ovn-controller.

@@ -213,7 +213,7 @@ impl Iteration<'_> {
                 objects::assign_transfers(ctx, &self.observed.placement.assignments).await?;
                 return Ok(Outcome::Changed);
             }
-            Next::Wait(_) if !self.observed.placement.unasked.is_empty() => {
+            Next::Wait(_) if !self.observed.placement.barrier_requests().is_empty() => {
                 self.request_barrier().await?;
                 return Ok(Outcome::Changed);
             }
@@ -360,15 +360,12 @@ impl Iteration<'_> {
             self.observed.chassis_node.owner(),
             self.observed.now,
         );
-        for id in &self.observed.placement.unasked {
+        for (id, must_recompute) in self.observed.placement.barrier_requests() {
             let Some(node) = cloud.node(id).map(|node| node.chassis_node) else {
                 continue;
             };
-            let number = node.lifecycle().barrier.unwrap_or(0).saturating_add(1);
-            let lifecycle = Lifecycle {
-                barrier: Some(number),
-                ..node.lifecycle().clone()
-            };
+            let mut lifecycle = node.lifecycle().clone();
+            lifecycle.request_barrier(must_recompute);
             patch_lifecycle(self.ctx, &node, lifecycle).await?;
         }
         Ok(())

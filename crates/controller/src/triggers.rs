@@ -177,6 +177,7 @@ fn is_equivalent_successor(old: &OVNChassisNode, new: &OVNChassisNode) -> bool {
     health::has_same_report(old, new)
         && old.lifecycle().placement == new.lifecycle().placement
         && old.passed_barrier() == new.passed_barrier()
+        && old.unreachable_peers() == new.unreachable_peers()
         && old.transfer_results() == new.transfer_results()
         && old.phase() == new.phase()
         && old.spec.role == new.spec.role

@@ -18,6 +18,7 @@ use ovn_chassis_runtime::ops::one_thread::sleep_until;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::announcements::announce_arrivals;
 use super::apply::backoff::WriteBackoff;
 use super::apply::history::ApplyHistory;
 use super::apply::record::Record;
@@ -150,6 +151,8 @@ pub async fn run(
     );
     let changed = chassis_node_changed.clone();
     let stop_task = relay_stop_requests(node, &key, &cache, changed, &publish_stop);
+    let changed = chassis_node_changed.clone();
+    let announce_task = announce_arrivals(&node.dirs, &key, &cache, changed, view.clone());
     let ready_task = become_ready(node, &args.pod_uid, view.clone(), reports.clone(), health);
     let network_task = probe_networks(probe_targets, &publish_results);
     let status_task = sync_status(
@@ -179,8 +182,9 @@ pub async fn run(
         never = status_task => match never {},
         never = barrier_task => match never {},
         never = stop_task => match never {},
+        never = announce_task => match never {},
         never = ready_task => match never {},
-        never = transfers.run() => match never {},
+        result = transfers.run() => result,
         never = network_task => match never {},
         never = probe_task => match never {},
         never = workload_task => match never {},

@@ -1,14 +1,17 @@
 //! Runs `status.lifecycle.transfers`: sends the connections of routers that leave this gateway, and
 //! fetches those of routers that arrive.
+//!
+//! The system calls that read and change a large table keep a thread busy for seconds. They run on a
+//! thread of their own, so that they delay no heartbeat and no probe.
 
 mod plan;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::SocketAddr;
-use std::pin::pin;
 use std::time::Instant;
 
+use anyhow::Context;
 use ovn_chassis_api::{OVNChassisNode, TransferAction, TransferEndpoint, TransferResult};
 use ovn_chassis_conntrack::{
     Counts, Host, Identity, Limits, OnConflict, Transfer, Zones, pull, serve,
@@ -16,6 +19,7 @@ use ovn_chassis_conntrack::{
 use ovn_chassis_ovsdb::View;
 use ovn_chassis_runtime::k8s::{Cache, ObjectKey};
 use ovn_chassis_runtime::ops::format_error_chain;
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 
@@ -40,12 +44,16 @@ impl Transfers<'_> {
         }
     }
 
-    pub async fn run(mut self) -> Infallible {
+    /// # Errors
+    ///
+    /// Fails if no thread can be started.
+    pub async fn run(mut self) -> anyhow::Result<Infallible> {
         loop {
             if let Some(node) = self.cache.get(self.key)
                 && let Some(address) = self.find_address(&node)
             {
-                self.run_at(address).await;
+                let worker = Worker::start().context("cannot start the thread for transfers")?;
+                self.run_at(address, &worker.handle).await;
                 self.publish.send_replace(Vec::new());
             } else {
                 // The sender outlives this loop, so `changed` cannot fail.
@@ -61,7 +69,7 @@ impl Transfers<'_> {
     }
 
     /// Returns once no transfer is left, or the address has changed.
-    async fn run_at(&mut self, address: SocketAddr) {
+    async fn run_at(&mut self, address: SocketAddr, worker: &Handle) {
         let (publish_zones, zones) = watch::channel(self.read_zones());
         let (publish_offers, offers) = watch::channel(Vec::new());
         let host = Host {
@@ -70,17 +78,16 @@ impl Transfers<'_> {
             zones,
             limits: Limits::default(),
         };
-        let mut server = pin!(serve(host.clone(), offers));
+        worker.spawn(serve(host.clone(), offers));
         let mut pulls = Pulls::default();
 
         while let Some(node) = self.cache.get(self.key)
             && self.find_address(&node) == Some(address)
         {
-            publish_offers.send_replace(select(&node, TransferAction::Send).collect());
-            pulls.sync(&host, &node);
+            publish_offers.send_replace(select(&node, TransferAction::is_source).collect());
+            pulls.sync(&host, &node, worker);
 
             tokio::select! {
-                never = &mut server => match never {},
                 _ = self.changed.changed() => {}
                 () = next_change(&mut self.view) => {
                     publish_zones.send_replace(self.read_zones());
@@ -103,9 +110,41 @@ impl Transfers<'_> {
     }
 }
 
-fn select(node: &OVNChassisNode, action: TransferAction) -> impl Iterator<Item = Transfer> {
+/// A runtime with one thread. Dropping it stops its tasks.
+struct Worker {
+    runtime: Option<Runtime>,
+    handle: Handle,
+}
+
+impl Worker {
+    fn start() -> std::io::Result<Self> {
+        let runtime = Builder::new_multi_thread()
+            .worker_threads(1)
+            .thread_name("transfers")
+            .enable_all()
+            .build()?;
+        Ok(Self {
+            handle: runtime.handle().clone(),
+            runtime: Some(runtime),
+        })
+    }
+}
+
+impl Drop for Worker {
+    fn drop(&mut self) {
+        // The runtime's own `drop` would block the caller's thread.
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+fn select(
+    node: &OVNChassisNode,
+    is_selected: impl Fn(TransferAction) -> bool,
+) -> impl Iterator<Item = Transfer> {
     let transfers = node.lifecycle().transfers.iter();
-    let selected = transfers.filter(move |transfer| transfer.action == action);
+    let selected = transfers.filter(move |transfer| is_selected(transfer.action));
     selected.filter_map(plan::parse_transfer)
 }
 
@@ -119,15 +158,16 @@ struct Pulls {
 
 impl Pulls {
     /// Starts the transfers that are new, and stops those that were withdrawn.
-    fn sync(&mut self, host: &Host, node: &OVNChassisNode) {
+    fn sync(&mut self, host: &Host, node: &OVNChassisNode, worker: &Handle) {
         let mut withdrawn = std::mem::take(&mut self.started);
         for (action, on_conflict) in [
             (TransferAction::Replace, OnConflict::Replace),
             (TransferAction::Add, OnConflict::Keep),
         ] {
-            for transfer in select(node, action) {
+            for transfer in select(node, |other| other == action) {
                 let id = transfer.id.clone();
-                let start = || self.tasks.spawn(fetch(host.clone(), transfer, on_conflict));
+                let work = fetch(host.clone(), transfer, on_conflict);
+                let start = || self.tasks.spawn_on(work, worker);
                 let task = withdrawn.remove(&id).unwrap_or_else(start);
                 self.started.insert(id, task);
             }

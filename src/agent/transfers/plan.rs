@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ovn_chassis_api::{ConnectionTransfer, TransferProblem, TransferResult};
+use ovn_chassis_api::{ConnectionTransfer, TransferAction, TransferProblem, TransferResult};
 use ovn_chassis_conntrack::{Counts, PullError, Transfer, Zones};
 use ovn_chassis_ovsdb::Replica;
 
@@ -34,6 +34,7 @@ pub fn parse_transfer(assigned: &ConnectionTransfer) -> Option<Transfer> {
         fingerprint: assigned.fingerprint.clone(),
         zones: zones.collect(),
         timeout: Duration::from_secs(assigned.timeout_seconds.try_into().ok()?),
+        is_final: assigned.action == TransferAction::SendAndDelete,
     })
 }
 
@@ -54,11 +55,12 @@ pub fn build_result(id: String, counts: Counts, error: Option<&PullError>) -> Tr
         None if counts.unsupported > 0 => Some(TransferProblem::UnsupportedProtocol),
         None => None,
     };
+    let is_complete = matches!(error, None | Some(PullError::SourceLacksZones));
     let limit = |count: u32| count.try_into().unwrap_or(i32::MAX);
     TransferResult {
         id,
         transferred: limit(counts.copied + counts.present),
-        missed: limit(counts.missed()),
+        missed: is_complete.then(|| limit(counts.missed())),
         problem,
     }
 }

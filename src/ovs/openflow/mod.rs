@@ -272,6 +272,17 @@ impl<'a> Switch<'a> {
         Ok(rejections)
     }
 
+    /// Submits Ethernet frames to the flow table, as if they had arrived on the OpenFlow port
+    /// `in_port`. The bridge must accept OpenFlow 1.3 or later.
+    pub async fn inject_frames(&self, in_port: i64, frames: &[Vec<u8>]) -> Result<(), RunError> {
+        let mut lines = String::new();
+        for frame in frames {
+            let packet = String::from_iter(frame.iter().map(|byte| format!("{byte:02x}")));
+            lines += &format!("packet-out in_port={in_port} packet={packet} actions=table\n");
+        }
+        self.ofctl(&["bundle"], &["-"], &lines).await.map(drop)
+    }
+
     async fn dump(&self, command: &str) -> Result<String, OpenFlowError> {
         let output = self.ofctl(&["--no-stats", command], &[], "").await?;
         if output.len() >= MAX_STATE_BYTES {

@@ -58,7 +58,7 @@ move() {
   open_connections download=2 remapped=2
   start_flows 'north-south:vm3>outside'
 
-  move park 'transferred 0 connections; Unreachable from node-a to node-b: allow TCP'
+  move park 'transferred 0 connections, incomplete for [0-9]+ routers?; Unreachable from node-a to node-b: allow TCP'
   move unpark 'transferred [1-9]'
 
   assert_loss "north-south=$MAX_PLANNED_LOSS"

@@ -36,6 +36,9 @@ pub struct Lifecycle {
     /// Incremented before gateway ports move from or to the node. They move once the agent has
     /// copied the number to `passedBarrier`.
     pub barrier: Option<i64>,
+    /// The latest `barrier` that was requested because gateway ports have left the node. Before the
+    /// agent passes it, `ovn-controller` recomputes its flows, which removes any of those ports.
+    pub recompute_barrier: Option<i64>,
     /// The connections that the agent sends or receives, while gateway ports move.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = MAX_TRANSFERS))]
@@ -55,6 +58,16 @@ pub struct Lifecycle {
     /// Set if the drain failed. It is not retried until its Job is deleted or the node's labels
     /// change.
     pub failure: Option<DrainFailure>,
+}
+
+impl Lifecycle {
+    /// Increments `barrier`. With `must_recompute`, it also becomes the `recomputeBarrier`.
+    pub fn request_barrier(&mut self, must_recompute: bool) {
+        self.barrier = Some(self.barrier.unwrap_or(0).saturating_add(1));
+        if must_recompute {
+            self.recompute_barrier = self.barrier;
+        }
+    }
 }
 
 /// Gateway ports that have the same successor.

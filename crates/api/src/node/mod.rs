@@ -1,5 +1,6 @@
 //! The `OVNChassisNode` resource, the only channel between the controller and a node's agent.
 
+pub mod announcement;
 pub mod lifecycle;
 pub mod placement;
 pub mod probe;

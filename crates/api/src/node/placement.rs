@@ -6,6 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 
+use super::announcement::{Announcement, MAX_ANNOUNCEMENTS};
 use super::probe::ProbeFailure;
 use super::stop::StopResponse;
 use super::transfer::TransferSummary;
@@ -27,6 +28,10 @@ pub struct PlacementStatus {
     /// these networks until it reports `Answered`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub probe_failures: Vec<ProbeFailure>,
+    /// `ovs-vswitchd` does not respond, and no other gateway sees its BFD sessions. Otherwise a
+    /// switch that does not respond is taken to be busy, and keeps its gateway ports.
+    #[serde(rename = "lostBFD", default, skip_serializing_if = "is_false")]
+    pub lost_bfd: bool,
     /// Set while the node must not host gateway ports.
     pub parking: Option<Parking>,
     /// Set while recent failures are remembered.
@@ -37,6 +42,11 @@ pub struct PlacementStatus {
     /// The chassis that did not claim the ports of the current move, and are passed over.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failed_successors: Vec<FailedSuccessor>,
+    /// The MAC addresses of the ports that have just moved to the node. The agent announces each
+    /// one once, when it is added to the list.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = MAX_ANNOUNCEMENTS))]
+    pub announcements: Vec<Announcement>,
     /// What has become of the connections in the latest planned move or return of the node's ports.
     pub last_transfer: Option<TransferSummary>,
     /// The response to `stopRequest`.

@@ -20,7 +20,7 @@ pub const TRANSFER_ID_LENGTH: usize = 12;
 /// How other gateways reach and recognize an agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TransferEndpoint {
-    /// TCP port on `spec.nodeIP`. It is open only while the node has a `Send` transfer.
+    /// TCP port on `spec.nodeIP`. It is open only while the node has connections to send.
     pub port: i32,
     /// SHA-256 of the agent's certificate. Its key exists only in the agent's memory.
     #[schemars(length(max = 64))]
@@ -35,8 +35,9 @@ pub struct ConnectionTransfer {
     pub id: String,
     /// The system-id of the node that is being drained or parked, or that returns.
     pub move_of: String,
-    /// `Send` on the old gateway. On the new one, `Replace` before the ports move, and `Add`
-    /// afterwards, which keeps the entries that it has.
+    /// On the old gateway `Send`, or `SendAndDelete` once it no longer needs its entries. On the
+    /// new one, `Replace` before the ports move, and `Add` afterwards, which keeps the entries that
+    /// it has.
     pub action: TransferAction,
     /// `IP:PORT` of the other end.
     pub address: String,
@@ -53,8 +54,16 @@ pub struct ConnectionTransfer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum TransferAction {
     Send,
+    SendAndDelete,
     Replace,
     Add,
+}
+
+impl TransferAction {
+    /// Whether this is the end that has the connections.
+    pub fn is_source(self) -> bool {
+        matches!(self, Self::Send | Self::SendAndDelete)
+    }
 }
 
 /// The result of a transfer at its receiving end.
@@ -66,8 +75,9 @@ pub struct TransferResult {
     pub id: String,
     /// Number of the sender's open connections that this node has now.
     pub transferred: i32,
-    /// Number of those that it is known to lack.
-    pub missed: i32,
+    /// Number of those that it lacks. Unset if the transfer is incomplete, so that the number is
+    /// unknown.
+    pub missed: Option<i32>,
     /// The most serious problem. The agent's log has the details.
     pub problem: Option<TransferProblem>,
 }
@@ -134,8 +144,12 @@ pub struct TransferSummary {
     pub completion_time: Option<Time>,
     /// Number of connections that the new gateways have got.
     pub transferred: i64,
-    /// Number of those that they are known to lack. A transfer that fails cannot count them.
+    /// Number of those that they are known to lack.
     pub missed: i64,
+    /// Number of routers whose transfer was skipped or cut short. An unknown number of their
+    /// connections is in neither of the other counts.
+    #[serde(default)]
+    pub incomplete_routers: i64,
     /// The first occurrence of each problem.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failures: Vec<TransferFailure>,
@@ -164,6 +178,10 @@ impl fmt::Display for TransferSummary {
         write!(f, "transferred {count}")?;
         if self.missed > 0 {
             write!(f, " and missed {}", self.missed)?;
+        }
+        if self.incomplete_routers > 0 {
+            let count = format_count(self.incomplete_routers.unsigned_abs() as usize, "router");
+            write!(f, ", incomplete for {count}")?;
         }
         for TransferFailure {
             reason,

@@ -27,6 +27,8 @@ const CTA_STATS_GLOBAL_MAX_ENTRIES: u16 = 2;
 const IP_CT_TCP_FLAG_WINDOW_SCALE: u8 = 0x01;
 const IP_CT_TCP_FLAG_BE_LIBERAL: u8 = 0x08;
 const TCP_MAX_WSCALE: u8 = 14;
+/// `LAST_ACK`, `TIME_WAIT` and `CLOSE` of `enum tcp_conntrack`.
+const TCP_CLOSED_STATES: [u8; 3] = [6, 7, 8];
 
 /// The default of `nf_conntrack_tcp_timeout_established`, which is the longest. No peer can leave
 /// an idle entry behind for longer.
@@ -114,6 +116,8 @@ pub enum Match {
     Current,
     /// It is in the same state, but the source has seen a packet since it was copied.
     ExpiresEarlier,
+    /// It is open, and has more time left than that of the source.
+    ExpiresLater,
 }
 
 /// Compares the entry in `message` with `entry`. The order of its tuples does not matter: the
@@ -132,6 +136,7 @@ pub fn compare(message: &[u8], entry: &Entry) -> Match {
 
     match parse_supported(message, &attributes) {
         Some(Connection::Open(found)) if found.expires_before(entry) => Match::ExpiresEarlier,
+        Some(Connection::Open(found)) if found.timeout > entry.timeout => Match::ExpiresLater,
         _ => Match::Current,
     }
 }
@@ -149,6 +154,7 @@ fn parse_supported(message: &[u8], attributes: &[Attribute]) -> Option<Connectio
 
     let (protocol, original) = parse_tuple(find!(attributes, Attribute::CtaTupleOrig)?)?;
     let (_, reply) = parse_tuple(find!(attributes, Attribute::CtaTupleReply)?)?;
+    let mut is_closed = false;
     let protocol = match protocol {
         IpProtocol::Tcp => {
             let info = find!(find!(attributes, Attribute::CtaProtoInfo)?, ProtoInfo::TCP)?;
@@ -156,8 +162,11 @@ fn parse_supported(message: &[u8], attributes: &[Attribute]) -> Option<Connectio
                 *find!(info, ProtoInfoTCP::OriginalWindowScale)?,
                 *find!(info, ProtoInfoTCP::ReplyWindowScale)?,
             ];
-            match TcpState::from_number(*find!(info, ProtoInfoTCP::State)?) {
+            let state = *find!(info, ProtoInfoTCP::State)?;
+            is_closed = TCP_CLOSED_STATES.contains(&state);
+            match TcpState::from_number(state) {
                 Some(state) => Protocol::Tcp(state, scales),
+                None if is_closed => Protocol::Tcp(TcpState::Established, scales),
                 None => return Some(Connection::Inactive),
             }
         }
@@ -175,6 +184,9 @@ fn parse_supported(message: &[u8], attributes: &[Attribute]) -> Option<Connectio
         mark: find!(attributes, Attribute::CtaMark).copied().unwrap_or(0),
         labels: find_raw(message, CTA_LABELS),
     };
+    if is_closed {
+        return Some(Connection::Closed(entry));
+    }
     (!status.contains(Status::SeqAdjust)).then_some(Connection::Open(entry))
 }
 

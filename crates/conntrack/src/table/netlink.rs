@@ -11,6 +11,7 @@ use netlink_packet_netfilter::{NetfilterHeader, NetfilterMessage, NetfilterProto
 use netlink_sys::protocols::NETLINK_NETFILTER;
 use netlink_sys::{Socket, SocketAddr};
 
+use super::MAX_INSERTED;
 use super::attributes::{self, Direction, Match};
 use crate::entry::{Connection, Entry};
 use crate::transfer::OnConflict;
@@ -50,16 +51,16 @@ impl Table {
         self.send()
     }
 
-    /// Returns the next part of the dump, or `None` after the last. It decodes only the entries
-    /// whose zone number `select_zone` maps to a value.
-    pub fn read_dump<Z>(
+    /// Returns the next part of the dump with the zone numbers, or `None` after the last. It decodes
+    /// only the entries of the zones that `is_selected` accepts.
+    pub fn read_dump(
         &mut self,
-        select_zone: impl Fn(u16) -> Option<Z>,
-    ) -> Result<Option<Vec<(Z, Connection)>>> {
+        is_selected: impl Fn(u16) -> bool,
+    ) -> Result<Option<Vec<(u16, Connection)>>> {
         let mut connections = Vec::new();
         let has_datagram = self.receive(&mut |_, response| {
             let response = response?;
-            if let Some(zone) = attributes::parse_zone(response).and_then(&select_zone) {
+            if let Some(zone) = attributes::parse_zone(response).filter(|zone| is_selected(*zone)) {
                 connections.push((zone, attributes::parse_connection(response)));
             }
             Ok(())
@@ -86,32 +87,63 @@ impl Table {
     /// Extends the timeouts of those `entries` that their zones have with the same translation, and
     /// returns the others.
     pub fn refresh(&mut self, entries: Vec<(u16, Entry)>) -> Result<Vec<(u16, Entry)>> {
-        for (index, (zone, entry)) in entries.iter().enumerate() {
-            let key = attributes::build_key(*zone, entry, Direction::Original);
-            self.queue(index, family(entry), 0, ConntrackMessage::Get(key));
-        }
-        let mut matches = Vec::from_iter(entries.into_iter().map(|entry| (entry, Match::None)));
-        self.exchange(|index, response| {
-            if let (Ok(found), Some(((_, entry), result))) = (response, matches.get_mut(index)) {
-                *result = attributes::compare(found, entry);
-            }
-            Ok(())
-        })?;
-
+        let matches = self.look_up(&entries)?;
         let mut absent = Vec::new();
-        for ((zone, entry), result) in matches {
+        for ((zone, entry), result) in entries.into_iter().zip(matches) {
             match result {
                 Match::None => absent.push((zone, entry)),
-                Match::Current => {}
-                Match::ExpiresEarlier => {
-                    let mut update = attributes::build_key(zone, &entry, Direction::Original);
-                    update.push(attributes::build_timeout(&entry));
-                    self.queue(IGNORED, family(&entry), 0, ConntrackMessage::New(update));
-                }
+                Match::Current | Match::ExpiresLater => {}
+                Match::ExpiresEarlier => self.queue_timeout(zone, &entry),
             }
         }
         self.exchange(|_, _| Ok(()))?;
         Ok(absent)
+    }
+
+    /// Shortens the timeouts of those `entries` that their zones have as open connections. If a new
+    /// connection has the same ports, its next packet restores the timeout.
+    pub fn expire(&mut self, entries: &[(u16, Entry)]) -> Result<()> {
+        for ((zone, entry), result) in entries.iter().zip(self.look_up(entries)?) {
+            if result == Match::ExpiresLater {
+                self.queue_timeout(*zone, entry);
+            }
+        }
+        self.exchange(|_, _| Ok(()))
+    }
+
+    /// Deletes those `entries` that exist. Do not call it during a dump on the same socket.
+    pub fn delete(&mut self, entries: &[(u16, Entry)]) -> Result<()> {
+        for chunk in entries.chunks(MAX_INSERTED) {
+            for (zone, entry) in chunk {
+                let key = attributes::build_key(*zone, entry, Direction::Original);
+                self.queue(IGNORED, family(entry), 0, ConntrackMessage::Delete(key));
+            }
+            self.exchange(|_, _| Ok(()))?;
+        }
+        Ok(())
+    }
+
+    /// Returns one result for each entry.
+    fn look_up(&mut self, entries: &[(u16, Entry)]) -> Result<Vec<Match>> {
+        for (index, (zone, entry)) in entries.iter().enumerate() {
+            let key = attributes::build_key(*zone, entry, Direction::Original);
+            self.queue(index, family(entry), 0, ConntrackMessage::Get(key));
+        }
+        let mut matches = vec![Match::None; entries.len()];
+        self.exchange(|index, response| {
+            let request = entries.get(index).zip(matches.get_mut(index));
+            if let (Ok(found), Some(((_, entry), result))) = (response, request) {
+                *result = attributes::compare(found, entry);
+            }
+            Ok(())
+        })?;
+        Ok(matches)
+    }
+
+    fn queue_timeout(&mut self, zone: u16, entry: &Entry) {
+        let mut update = attributes::build_key(zone, entry, Direction::Original);
+        update.push(attributes::build_timeout(entry));
+        self.queue(IGNORED, family(entry), 0, ConntrackMessage::New(update));
     }
 
     /// Inserts each entry into its zone, and returns the result for each.

@@ -16,10 +16,15 @@ impl Table {
         match *self {}
     }
 
-    pub fn read_dump<Z>(
-        &mut self,
-        _: impl Fn(u16) -> Option<Z>,
-    ) -> Result<Option<Vec<(Z, Connection)>>> {
+    pub fn read_dump(&mut self, _: impl Fn(u16) -> bool) -> Result<Option<Vec<(u16, Connection)>>> {
+        match *self {}
+    }
+
+    pub fn expire(&mut self, _: &[(u16, Entry)]) -> Result<()> {
+        match *self {}
+    }
+
+    pub fn delete(&mut self, _: &[(u16, Entry)]) -> Result<()> {
         match *self {}
     }
 

@@ -32,7 +32,20 @@ pub struct Gateway {
 
 impl Gateway {
     pub fn pair() -> [Self; 2] {
-        let pair = [Self::start(1, 2), Self::start(2, 1)];
+        Self::pair_with(Limits {
+            connect_timeout: LONG_TIMEOUT,
+            write_timeout: LONG_TIMEOUT,
+            ..Limits::default()
+        })
+    }
+
+    /// The first one has these `limits`.
+    pub fn pair_with(limits: Limits) -> [Self; 2] {
+        let patient = Limits {
+            connect_timeout: LONG_TIMEOUT,
+            ..limits
+        };
+        let pair = [Self::start(1, 2, limits), Self::start(2, 1, patient)];
         link(&pair[0].namespace, "peer", &pair[1].namespace, "peer");
         for gateway in &pair {
             let address = gateway.host.address.ip();
@@ -43,7 +56,7 @@ impl Gateway {
         pair
     }
 
-    fn start(zone: u16, other_zone: u16) -> Self {
+    fn start(zone: u16, other_zone: u16, limits: Limits) -> Self {
         let namespace = Namespace::create();
         let zones = watch::Sender::new(Some(Zones::from_iter([
             (ZONE, zone),
@@ -53,11 +66,7 @@ impl Gateway {
             identity: Identity::generate().unwrap(),
             address: SocketAddr::from(([192, 0, 2, zone as u8], 9479)),
             zones: zones.subscribe(),
-            limits: Limits {
-                connect_timeout: LONG_TIMEOUT,
-                idle_timeout: LONG_TIMEOUT,
-                ..Limits::default()
-            },
+            limits,
         };
 
         let offers = watch::Sender::new(Vec::new());
@@ -83,15 +92,23 @@ impl Gateway {
             fingerprint: self.host.identity.fingerprint().to_owned(),
             zones: [ZONE.to_owned()].into(),
             timeout: LONG_TIMEOUT,
+            is_final: false,
         }
     }
 
     /// Adds a transfer, and returns the destination's end of it.
     pub fn offer(&self, destination: &Self) -> Transfer {
+        self.offer_with(destination, |_| {})
+    }
+
+    /// Like [`Self::offer`], with a change to both ends.
+    pub fn offer_with(&self, destination: &Self, change: impl Fn(&mut Transfer)) -> Transfer {
         let id = self.offers.borrow().len().to_string();
-        self.offers
-            .send_modify(|all| all.push(destination.as_peer(&id)));
-        self.as_peer(&id)
+        let mut ends = [destination.as_peer(&id), self.as_peer(&id)];
+        ends.iter_mut().for_each(change);
+        let [own, theirs] = ends;
+        self.offers.send_modify(|all| all.push(own));
+        theirs
     }
 
     pub fn block_on<T>(&self, future: impl Future<Output = T>) -> T {

@@ -2,7 +2,6 @@
 
 use std::io::{ErrorKind, Read};
 use std::net::TcpStream;
-use std::time::Duration;
 
 use rstest::rstest;
 use test_support::fuzz::fuzz;
@@ -13,8 +12,8 @@ use tokio::net::TcpListener;
 
 use super::gateways::{Gateway, OTHER_ZONE, SHORT_TIMEOUT, ZONE};
 use crate::OnConflict::{Keep, Replace};
-use crate::destination::Receiver;
-use crate::{Counts, Identity, PullError, Transfer, Zones};
+use crate::destination::{self, Receiver};
+use crate::{Counts, Identity, Limits, PullError, Transfer, Zones};
 
 const ENTRY: &str = concat!(
     r#"{"Entry":{"zone":"router","entry":{"protocol":{"Tcp":["Established",[7,7]]},"#,
@@ -110,7 +109,34 @@ fn idle_connections_do_not_keep_the_peer_out() {
 }
 
 #[rstest]
+#[case::never_connects(false)]
+#[case::never_reads(true)]
+#[ignore = "needs root"]
+fn broken_destination_does_not_affect_another(#[case] connects: bool) {
+    let [old, new] = Gateway::pair_with(Limits {
+        connect_timeout: SHORT_TIMEOUT,
+        write_timeout: SHORT_TIMEOUT,
+        ..Limits::default()
+    });
+    old.namespace
+        .sh("sysctl net.ipv4.tcp_wmem='4096 4096 4096'");
+    old.seed(old.zone, [(1, 1)]);
+    old.seed(old.other_zone, (1..=2000).map(|port| (port, port)));
+    let broken = old.offer_with(&new, |transfer| {
+        transfer.zones = [OTHER_ZONE.to_owned()].into();
+    });
+    let working = old.offer(&new);
+
+    let _stream = connects.then(|| {
+        new.block_on(destination::connect(&new.host, &broken))
+            .unwrap()
+    });
+    assert_eq!(new.try_pull(&working, Replace).unwrap().copied, 1);
+}
+
+#[rstest]
 #[case::other_zone(ENTRY.replace(ZONE, OTHER_ZONE))]
+#[case::closed_in_other_zone(ENTRY.replace(ZONE, OTHER_ZONE).replace("Entry", "Closed"))]
 #[case::mixed_families(ENTRY.replace("203.0.113.1", "[fd00::1]"))]
 #[case::unknown_attribute(ENTRY.replace("\"mark\"", "\"helper\":\"ftp\",\"mark\""))]
 #[case::long_line(" ".repeat(1 << 20) + ENTRY)]
@@ -129,15 +155,12 @@ fn invalid_entry_ends_the_transfer(#[case] text: String) {
     assert_eq!(new.namespace.sh("conntrack -C").trim(), "0");
 }
 
-#[rstest]
-#[case::idle(SHORT_TIMEOUT, Duration::MAX)]
-#[case::total(Duration::MAX, SHORT_TIMEOUT)]
+#[test]
 #[ignore = "needs root"]
-fn silent_source_times_out(#[case] idle_timeout: Duration, #[case] timeout: Duration) {
-    let [old, mut new] = Gateway::pair();
+fn silent_source_times_out() {
+    let [old, new] = Gateway::pair();
     let mut transfer = impersonate(&old, &new, String::new());
-    transfer.timeout = timeout;
-    new.host.limits.idle_timeout = idle_timeout;
+    transfer.timeout = SHORT_TIMEOUT;
 
     let result = new.try_pull(&transfer, Replace);
     assert!(matches!(result, Err(PullError::TimedOut)), "{result:?}");
@@ -192,7 +215,15 @@ fn fuzz_receiver() {
     }
     let with_protocol =
         |name: &str| ENTRY.replace(r#"{"Tcp":["Established",[7,7]]}"#, &format!("{name:?}"));
-    let ipv4 = [ENTRY, &with_protocol("Udp"), &with_protocol("Echo"), END].concat();
+    let closed = ENTRY.replace("Entry", "Closed");
+    let ipv4 = [
+        ENTRY,
+        &with_protocol("Udp"),
+        &with_protocol("Echo"),
+        &closed,
+        END,
+    ]
+    .concat();
     let ipv6 = ipv4
         .replace("10.0.0.1", "[fd00::1]")
         .replace("198.51.100.1", "[fd00::2]")

@@ -6,7 +6,7 @@ use rstest::rstest;
 
 use super::gateways::{Gateway, OTHER_ZONE, ZONE};
 use crate::OnConflict::{Keep, Replace};
-use crate::{PullError, Zones};
+use crate::{Counts, PullError, Zones};
 
 #[test]
 #[ignore = "needs root"]
@@ -91,6 +91,71 @@ fn copies_only_open_connections(
 
     let counts = new.pull_from(&old, Replace);
     assert_eq!((counts.copied, counts.unsupported), (copied, unsupported));
+}
+
+/// A second walk would find the zone empty.
+#[test]
+#[ignore = "needs root"]
+fn transfers_share_one_walk() {
+    let [old, new] = Gateway::pair();
+    old.seed(old.zone, (1..=500).map(|port| (port, port)));
+    let transfers = [(); 3].map(|()| old.offer_with(&new, |transfer| transfer.is_final = true));
+
+    std::thread::scope(|scope| {
+        let pulls = transfers.each_ref();
+        for pull in pulls.map(|transfer| scope.spawn(|| new.try_pull(transfer, Keep))) {
+            let counts = pull.join().unwrap().unwrap();
+            // They race for the same entries.
+            assert_eq!(counts.copied + counts.present + counts.conflicting, 500);
+        }
+    });
+    assert_eq!(old.list(old.zone), []);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn connection_that_closes_elsewhere_is_not_sent_again() {
+    let [old, new] = Gateway::pair();
+    let move_zone = |from: &Gateway, to: &Gateway| {
+        to.pull_from(from, Replace);
+        let last = from.offer_with(to, |transfer| transfer.is_final = true);
+        to.try_pull(&last, Keep).unwrap();
+    };
+    old.seed(old.zone, [(1, 11), (2, 12)]);
+    old.seed(old.other_zone, [(1, 11)]);
+
+    move_zone(&old, &new);
+    let zone = new.zone;
+    new.namespace
+        .sh(&format!("conntrack -D -w {zone} -p tcp --sport 1"));
+    move_zone(&new, &old);
+    move_zone(&old, &new);
+
+    assert_eq!(new.list(new.zone), [(2, 12)]);
+    assert_eq!(old.list(old.other_zone), [(1, 11)]);
+}
+
+#[rstest]
+#[case::closed("TIME_WAIT", 11, 0..=100)]
+#[case::reset("CLOSE", 11, 0..=100)]
+#[case::other_translation("TIME_WAIT", 21, 301..=600)]
+#[ignore = "needs root"]
+fn copy_expires_if_the_connection_closed_before_the_move(
+    #[case] state: &str,
+    #[case] port: u16,
+    #[case] expected: RangeInclusive<u32>,
+) {
+    let [old, new] = Gateway::pair();
+    new.seed(new.zone, [(1, 11)]);
+    old.namespace.sh(&format!(
+        "conntrack -I -w {} -u SEEN_REPLY -s 10.0.0.1 -d 198.51.100.1 -n 203.0.113.1:{port} \
+         -p tcp --sport 1 --dport 80 -t 100 --state {state}",
+        old.zone
+    ));
+
+    let last = old.offer_with(&new, |transfer| transfer.is_final = true);
+    assert_eq!(new.try_pull(&last, Keep).unwrap(), Counts::default());
+    assert!(expected.contains(&new.read_timeout()));
 }
 
 #[test]

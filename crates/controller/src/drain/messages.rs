@@ -142,6 +142,9 @@ fn format_moved(observed: &ObservedNode, state: &NodeState) -> String {
         Clearance::Restarts(nodes) => format_list("waiting for the restart of", nodes),
         Clearance::Busy(nodes, _) => format_list("waiting for idle daemons on", nodes),
         _ if placement.is_transferring => "transferring connections".to_owned(),
+        _ if let Some(release) = &placement.release => {
+            format_list("waiting for the removal of the flows on", &release.nodes)
+        }
         _ if state.placement.port_move.claims.awaits_northd() => {
             "waiting for ovn-northd".to_owned()
         }

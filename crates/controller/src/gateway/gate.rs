@@ -242,7 +242,7 @@ fn is_forced(node: &AssessedNode) -> bool {
 }
 
 /// Returns the chassis that the ports of a batch are bound to.
-fn read_hosts(cloud: &impl Cloud, batch: &Transaction) -> BTreeSet<SystemId> {
+pub fn read_hosts(cloud: &impl Cloud, batch: &Transaction) -> BTreeSet<SystemId> {
     let hosts = cloud.southbound(|index| {
         let hosts = batch.ports().filter_map(|port| index.bound_chassis(port));
         hosts.cloned().collect()

@@ -21,8 +21,10 @@
 //!
 //! The way back takes the same steps in `Returning`, and ends with `Returned`.
 
+pub mod announcements;
 pub mod barrier;
 pub mod batches;
+pub mod bfd;
 pub mod cached_cloud;
 pub mod claims;
 pub mod cloud;
@@ -32,6 +34,7 @@ pub mod parking;
 pub mod placement;
 pub mod plans;
 pub mod port_move;
+pub mod release;
 pub mod stop;
 pub mod successors;
 pub mod transaction;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use ovn_chassis_api::names::PARK_ANNOTATION;
-use ovn_chassis_api::{HoldDown, Parking, ParkingCause};
+use ovn_chassis_api::{HoldDown, NodePhase, Parking, ParkingCause};
 use ovn_chassis_runtime::k8s::nodes::{is_annotated, is_cordoned};
 use ovn_chassis_runtime::ops::PolicyTimer;
 
@@ -52,7 +52,9 @@ pub fn find_outage(
 
     let may_have_lost_bfd = !health.forwards.is_yes() || health.ovs != DaemonState::Ready;
     let may_not_claim = !health.forwards.is_yes() || health.lasting_cause().is_some();
-    let is_suspect = may_have_lost_bfd || may_not_claim;
+    // The ports of a return are on their way to it, and the move limits how long that may take.
+    let is_late = health.is_busy && node.chassis_node.phase() == NodePhase::Returning;
+    let is_suspect = (may_have_lost_bfd || may_not_claim) && !is_late;
     let mut displaced = is_suspect.then(find_displaced).unwrap_or_default();
     displaced.retain(|_, host| match host {
         Some(_) => may_have_lost_bfd,

@@ -13,12 +13,15 @@ use ovn_chassis_api::{
 use ovn_chassis_runtime::k8s::nodes::is_annotated;
 use ovn_chassis_runtime::ops::PolicyTimer;
 
+use super::announcements::Arrivals;
+use super::bfd;
 use super::claims::CLAIM_TIMEOUT;
 use super::cloud::{AssessedNode, Cloud, Now};
-use super::gate::Clearance;
+use super::gate::{self, Clearance};
 use super::parking::{self, Findings};
 use super::plans::{self, PlanError, Source};
 use super::port_move::{Departure, PortMove, PortStatus, Progress, Tracking};
+use super::release::{PendingRelease, Release};
 use super::stop;
 use super::successors::FailoverPlan;
 use super::transaction::{Direction, Transaction};
@@ -44,6 +47,8 @@ pub struct PlacementState {
     /// The latest `status.heartbeat`, and when it was first seen.
     heartbeat: Option<(i64, Instant)>,
     inquiries: Inquiries,
+    arrivals: Arrivals,
+    release: Release,
     /// Since when the move cannot be planned.
     unplanned_since: Option<Instant>,
 }
@@ -66,6 +71,8 @@ pub struct Placement {
     pub is_transferring: bool,
     /// The transfers that have to be requested or withdrawn.
     pub assignments: Vec<Assignment>,
+    /// Set while the end of the move waits for the old gateways.
+    pub release: Option<PendingRelease>,
     /// The number of ports that have moved.
     pub moved_ports: usize,
     /// Why the move cannot be planned.
@@ -88,6 +95,25 @@ impl Placement {
         plans.any(|plan| !plan.busy.is_empty())
             || matches!(self.clearance, Clearance::Restarts(_) | Clearance::Busy(..))
             || self.is_transferring
+            || self.release.is_some()
+    }
+
+    /// The chassis whose agents have to be asked to pass a barrier, each with whether its
+    /// ovn-controller has to recompute its flows first.
+    pub fn barrier_requests(&self) -> BTreeMap<&SystemId, bool> {
+        let mut requests = BTreeMap::from_iter(self.unasked.iter().map(|id| (id, false)));
+        let released = self.release.iter().flat_map(|pending| &pending.unasked);
+        requests.extend(released.map(|id| (id, true)));
+        requests
+    }
+
+    /// Keeps a move from ending although its ports have arrived.
+    fn delay_end(&mut self) {
+        self.progress.status = match self.progress.status {
+            PortStatus::Vacated => PortStatus::Settling,
+            PortStatus::Returned => PortStatus::Returning,
+            status => status,
+        };
     }
 
     /// Why the node is parked, if it is.
@@ -125,10 +151,12 @@ pub fn decide(
             has_gateway_rows: has_rows.unwrap_or(stored.has_gateway_rows),
             missed_heartbeat: None,
             probe_failures: Vec::new(),
+            lost_bfd: bfd::has_lost_sessions(cloud, node, id),
             parking,
             hold_down,
             port_move: None,
             failed_successors: source.failures.clone(),
+            announcements: state.arrivals.update(cloud, node, id, now.monotonic),
             last_transfer: None,
             stop_response: None,
         },
@@ -136,6 +164,7 @@ pub fn decide(
         assignments: Vec::from_iter(transfers::plan_withdrawal(cloud, &node.chassis_node)),
         ..Placement::default()
     };
+    placement.requeue(state.arrivals.time_to_expiry(now.monotonic));
     check_heartbeat(node, &mut placement, state, now.monotonic);
     check_probes(cloud, node, &mut placement, state);
     schedule_parking(node, &mut placement, now.wall);
@@ -150,17 +179,22 @@ pub fn decide(
         now: now.monotonic,
     };
     let result = mover.advance(&mut placement);
-    if state.transfers.summary.is_none() {
-        state.transfers.summary.clone_from(&stored.last_transfer);
+    if state.transfers.summary.status.is_none() {
+        state
+            .transfers
+            .summary
+            .status
+            .clone_from(&stored.last_transfer);
     }
     if result.is_ok() {
         mover.await_transfers(&mut placement, &mut state.transfers, now);
+        mover.await_release(&mut placement, &mut state.release);
     }
     if mover.has_ended(&placement, result.is_ok()) {
         state.port_move.end();
         state.transfers.end_move(now.wall);
     }
-    placement.status.last_transfer = state.transfers.summary.clone();
+    placement.status.last_transfer = state.transfers.summary.status.clone();
 
     placement.error = result.err().map(|error| error.to_string());
     answer_stop_request(node, &mut placement, &state.port_move, now.monotonic);
@@ -403,7 +437,7 @@ impl<C: Cloud> Mover<'_, C> {
         let input = transfers::Move {
             id: self.id,
             is_enabled: self.node.chassis.transfers_connections(),
-            is_cleared: placement.clearance == Clearance::Granted,
+            clearance: &placement.clearance,
             now,
         };
         match transfers.update(self.cloud, input, &mut placement.progress) {
@@ -420,11 +454,31 @@ impl<C: Cloud> Mover<'_, C> {
 
         placement.is_transferring = true;
         placement.status.port_move = Some(MoveState::Running);
-        placement.progress.status = match placement.progress.status {
-            PortStatus::Vacated => PortStatus::Settling,
-            PortStatus::Returned => PortStatus::Returning,
-            status => status,
-        };
+        placement.delay_end();
+    }
+
+    /// Holds the end of the move until the old gateways have removed the flows of its ports.
+    fn await_release(&self, placement: &mut Placement, release: &mut Release) {
+        let progress = &placement.progress;
+        let leaving = placement
+            .transaction()
+            .filter(|due| due.ports().next().is_some());
+        if placement.departure.is_some() && (leaving.is_some() || progress.is_in_transit) {
+            release.add([self.id.clone()]);
+        } else if let Some(transaction) = leaving {
+            let hosts = gate::read_hosts(self.cloud, transaction).into_iter();
+            release.add(hosts.filter(|host| host != self.id));
+        }
+
+        let is_blocked = matches!(placement.clearance, Clearance::Blocked(_));
+        let has_next_batch = progress.batch().is_some() && !is_blocked;
+        if progress.is_settled() && !has_next_batch {
+            placement.release = release.check(self.cloud, self.now);
+        }
+        if let Some(time_left) = placement.release.as_ref().map(|pending| pending.time_left) {
+            placement.requeue(time_left);
+            placement.delay_end();
+        }
     }
 
     /// Returns whether the move is over. `is_planned` tells that the databases were read.

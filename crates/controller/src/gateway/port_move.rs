@@ -111,6 +111,11 @@ pub struct Progress {
 }
 
 impl Progress {
+    /// The batch that is due, if any.
+    pub fn batch(&self) -> Option<&Transaction> {
+        self.transaction.as_ref().filter(|due| due.is_batch())
+    }
+
     /// Whether no port is on its way, or about to be sent elsewhere because it has not arrived.
     pub fn is_settled(&self) -> bool {
         let urgent = self.transaction.iter().filter(|t| !t.is_batch());

@@ -29,7 +29,6 @@ const UPLINK_DOWN: &str = "UplinksReady False UplinkDown";
 #[case::kernel_keeps_flows(&["OVSReady False FlowRestoreWait"], 59, "yes restarting")]
 #[case::no_flows(&["OVSReady False FlowRestoreOverdue"], 0, "no no")]
 #[case::old_flows(&["ControllerReady False FlowsOverdue"], 0, "yes no")]
-#[case::no_vswitchd(&["OVSReady False NotResponding"], 90, "no no")]
 #[case::no_database(&["OVSReady False DatabaseUnreachable"], 90, "unknown no")]
 #[case::broken_interface(&["OVSReady False InterfaceError"], 90, "unknown yes")]
 #[case::no_tunnels(&["TunnelsReady False BFDSessionsDown"], 0, "no yes")]
@@ -39,6 +38,22 @@ const UPLINK_DOWN: &str = "UplinksReady False UplinkDown";
 #[case::old_uplink_works(&["UplinksReady False UplinkRefused"], 0, "yes yes")]
 fn answers_from_the_report(#[case] changes: &[&str], #[case] now: i64, #[case] expected: &str) {
     assert_eq!(summarize(evidence(&node(changes, &[]), now)), expected);
+}
+
+#[rstest]
+#[case::busy_gateway(true, false, "unknown no")]
+#[case::dead_gateway(true, true, "no no")]
+#[case::compute_node(false, false, "no no")]
+fn switch_that_does_not_respond(
+    #[case] has_gateway_rows: bool,
+    #[case] lost_bfd: bool,
+    #[case] expected: &str,
+) {
+    let mut node = node(&["OVSReady False NotResponding"], &[]);
+    let lifecycle = node.status.as_mut().unwrap().lifecycle.as_mut().unwrap();
+    lifecycle.placement.has_gateway_rows = has_gateway_rows;
+    lifecycle.placement.lost_bfd = lost_bfd;
+    assert_eq!(summarize(evidence(&node, 90)), expected);
 }
 
 #[test]

@@ -43,7 +43,9 @@ pub enum Decision {
     #[default]
     Unchanged,
     Give,
-    /// It has no slot while the rollout is paused, or while its ports cannot move.
+    /// It keeps its slot and its step, but its daemons are not touched while the rollout is paused.
+    Pause,
+    /// It has no slot once the rollout has stopped, or while its ports cannot move.
     Withhold,
     /// Like `Withhold`, until one of these chassis is no longer parked or cordoned.
     AwaitSuccessors(BTreeSet<SystemId>),
@@ -135,14 +137,19 @@ impl<'a> Budget<'a> {
         }
     }
 
-    /// Takes the slot from a node that has not been touched, if it would not get one now.
+    /// Takes the slot from a node that has not been touched, if it would not get one now. A pause
+    /// may be over in seconds, so it does not reverse the move of the node's gateway ports.
     fn review(&self, node: &RolloutNode) -> Decision {
         let Some(slot) = node.slot().filter(|slot| !slot.step.has_touched_node()) else {
             return Decision::Unchanged;
         };
         let is_desired = slot.revision == self.goal.revision(slot.change).name;
-        if is_desired && self.tallies.get(slot.change).is_paused() {
+        let tally = self.tallies.get(slot.change);
+        if is_desired && tally.is_stopped() {
             return Decision::Withhold;
+        }
+        if is_desired && tally.is_paused() {
+            return Decision::Pause;
         }
         let obstacle = self.find_obstacle(node, slot.change, &slot.revision, slot.step);
         obstacle.unwrap_or_default()

@@ -108,9 +108,9 @@ fn plan_node(
                 fields.rollout_slot = Some(slot);
             }
             (Decision::Withhold | Decision::AwaitSuccessors(_), _) => fields.rollout_slot = None,
-            (Decision::Give | Decision::Unchanged, _) => {}
+            (Decision::Give | Decision::Unchanged | Decision::Pause, _) => {}
         }
-        update::advance(node, goal, &mut fields);
+        update::advance(node, goal, *decision == Decision::Pause, &mut fields);
     }
 
     // A pod is touched only for a step that is stored.

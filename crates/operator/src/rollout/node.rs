@@ -103,6 +103,8 @@ pub struct RolloutNode {
     pub restarts_in_place: bool,
     /// It must not start a handover, because gateway ports are moving.
     pub awaits_move: bool,
+    /// Its daemons are slow to respond while gateway ports are moving.
+    pub is_busy_with_move: bool,
     /// Why the API server has just refused to create its standby.
     pub rejection: Option<String>,
 }
@@ -121,6 +123,7 @@ impl RolloutNode {
             restarts_in_place: may_move && survey.find_obstacle(&assessed).is_some(),
             // A node that does not follow anyway loses nothing by a handover, which may be the cure.
             awaits_move: survey.is_moving && assessed.health.follows.is_yes(),
+            is_busy_with_move: survey.is_moving && assessed.health.is_busy,
             rejection: None,
             assessed,
         }

@@ -1,7 +1,8 @@
 //! The rule for failures: what each node says about a revision, and what they say together. Pure.
 //!
 //! 1. A node *fails* if it worked before, and breaks during its update or within [`WATCH_PERIOD`]
-//!    of its handover. Nothing counts during a Southbound outage.
+//!    of its handover. Nothing counts during a Southbound outage, and neither does a gateway that
+//!    is slow while ports move.
 //! 2. Failures stop the rollout if one is a gateway's, or if they exceed one per
 //!    [`PROOFS_PER_FAILURE`] nodes that have proved the revision.
 
@@ -79,7 +80,9 @@ fn judge_record(
         return ((is_judged && !has_recovered) || is_going_back).then_some(record);
     }
 
-    if !is_judged || goal.is_outage || !is_suspect(&record, node, goal, change) {
+    // The node still pauses the rollout, because it may turn out to hang.
+    let is_excused = goal.is_outage || node.is_busy_with_move;
+    if !is_judged || is_excused || !is_suspect(&record, node, goal, change) {
         record.broken_since = None;
     } else if exceeds_restart(record.broken_since.get_or_insert(Time(now)).0, now) {
         record.failure = Some(node.describe_failure());

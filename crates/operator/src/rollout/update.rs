@@ -88,8 +88,9 @@ pub fn begin(node: &RolloutNode, goal: &Goal<'_>, change: Change, revision: &str
     }
 }
 
-/// Takes the slot in `fields` through all steps that are over.
-pub fn advance(node: &RolloutNode, goal: &Goal<'_>, fields: &mut NodeFields) {
+/// Takes the slot in `fields` through all steps that are over. With `is_paused`, a node that has
+/// not been touched stays in its step.
+pub fn advance(node: &RolloutNode, goal: &Goal<'_>, is_paused: bool, fields: &mut NodeFields) {
     let now = Time(goal.inputs.now);
     while let Some(mut slot) = fields.rollout_slot.take() {
         if slot.step == UpdateStep::Parking {
@@ -102,7 +103,7 @@ pub fn advance(node: &RolloutNode, goal: &Goal<'_>, fields: &mut NodeFields) {
             history: &fields.updates,
         };
 
-        match update.next() {
+        match update.next(is_paused) {
             Next::Enter(step) => {
                 if step.has_touched_node() && !slot.step.has_touched_node() {
                     // After a takeover that nobody asked for, the node is already restarting.
@@ -215,7 +216,7 @@ struct Update<'a> {
 }
 
 impl<'a> Update<'a> {
-    fn next(&self) -> Next {
+    fn next(&self, is_paused: bool) -> Next {
         use UpdateStep::{Parking, ReplacingController, ReplacingOVS, Staging, Verifying};
 
         let node = self.node;
@@ -226,6 +227,7 @@ impl<'a> Update<'a> {
                 Next::Postpone(cause)
             }
             Staging | Parking if self.has_taken_over(COMPONENT_OVS) => Next::Enter(ReplacingOVS),
+            Staging | Parking if is_paused => Next::Stay,
             Staging | Parking if !self.may_hand_over() || node.fitness() == Fitness::Unsettled => {
                 Next::Stay
             }

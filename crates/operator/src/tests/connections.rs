@@ -20,6 +20,8 @@ pub struct Connections {
     tables: BTreeMap<(usize, usize), BTreeSet<i64>>,
     /// When each transfer was first seen, by ID.
     started: BTreeMap<String, i64>,
+    /// The gateways that have walked their table, and when. Transfers that start together share one.
+    pub walks: BTreeSet<(usize, i64)>,
     /// How long a transfer takes, in addition to the lag of the report.
     pub duration: i64,
     /// A firewall drops all transfers.
@@ -59,10 +61,16 @@ impl Connections {
         missing.min().copied()
     }
 
+    /// The number of entries that a gateway has.
+    pub fn count_on(&self, gateway: usize) -> usize {
+        let own = self.tables.iter().filter(|((host, _), _)| *host == gateway);
+        own.map(|(_, seconds)| seconds.len()).sum()
+    }
+
     fn run_agent(&mut self, world: &mut World, gateway: usize) {
         let node = world.machines[gateway].chassis_node.clone();
         let transfers = node.lifecycle().transfers.iter();
-        let incoming = transfers.filter(|transfer| transfer.action != TransferAction::Send);
+        let incoming = transfers.filter(|transfer| !transfer.action.is_source());
         let results = Vec::from_iter(incoming.filter_map(|transfer| {
             let known = node.transfer_results().iter().find(|r| r.id == transfer.id);
             known
@@ -115,10 +123,15 @@ impl Connections {
             return Some(result);
         }
 
+        self.walks.insert((source, start));
+        result.missed = self.problem.is_none().then_some(0);
         for port in offer.routers.iter().map(|name| name.parse().unwrap()) {
             let table = self.tables.entry((source, port)).or_default();
             // The newest connection misses the dump.
             let seconds = Vec::from_iter(table.range(..world.second).copied());
+            if offer.action == TransferAction::SendAndDelete {
+                table.retain(|second| *second >= world.second);
+            }
             result.transferred += seconds.len() as i32;
             self.tables
                 .entry((gateway, port))

@@ -111,6 +111,14 @@ impl Databases {
         databases
     }
 
+    /// Makes a port the second gateway port of the router of port `other`.
+    pub fn attach_to_router(&mut self, number: usize, other: usize) {
+        let name = Datum::map([("name", other.to_string().as_str())]);
+        let router = Some(Row::new().with("external_ids", name));
+        self.southbound
+            .put("Datapath_Binding", datapath_number(number), router);
+    }
+
     pub fn bind(&mut self, number: usize, host: Option<usize>) {
         self.set_binding(number, host, true);
     }
@@ -124,6 +132,10 @@ impl Databases {
             .with("logical_port", format!("cr-{}", port.name).as_str())
             .with("chassis", Datum::set(chassis))
             .with("datapath", Uuid::from_u128(datapath_number(number)))
+            .with(
+                "mac",
+                format!("0a:00:00:00:00:{number:02x} 203.0.113.9/24").as_str(),
+            )
             .with("up", is_up);
         let number = 100 + number as u128;
         self.southbound.put("Port_Binding", number, Some(row));

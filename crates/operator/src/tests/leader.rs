@@ -15,7 +15,7 @@ use ovn_chassis_controller::gateway::plans::Source;
 use ovn_chassis_controller::health::{Evidence, assess};
 use ovn_chassis_controller::status::tunnels;
 use ovn_chassis_ovn::indexed::NotSynced;
-use ovn_chassis_ovn::northbound::{GatewayIndex, PhysicalNetworks};
+use ovn_chassis_ovn::northbound::{GatewayIndex, Localnet, PhysicalNetworks};
 use ovn_chassis_ovn::southbound::ChassisIndex;
 use serde_json::{from_value, json};
 
@@ -91,7 +91,16 @@ impl Cloud for View<'_> {
     fn networks(&self) -> Option<Arc<PhysicalNetworks>> {
         let ports = self.world.databases.ports.iter();
         let routed = ports.map(|port| (port.name.clone(), vec![NETWORK.to_owned()]));
+        let localnet = Localnet {
+            name: "provnet".to_owned(),
+            network: NETWORK.to_owned(),
+            vlan: Some(7),
+        };
+        let localnets = routed
+            .clone()
+            .map(|(port, _)| (port, vec![localnet.clone()]));
         Some(Arc::new(PhysicalNetworks {
+            localnets: localnets.collect(),
             routed: routed.collect(),
             ..PhysicalNetworks::default()
         }))
@@ -344,9 +353,8 @@ impl Leader {
                 }
             }
             Next::Wait(_) => {
-                for id in &placement.unasked {
-                    let barrier = lifecycle(world, index_of(id)).barrier.get_or_insert(0);
-                    *barrier += 1;
+                for (id, must_recompute) in placement.barrier_requests() {
+                    lifecycle(world, index_of(id)).request_barrier(must_recompute);
                 }
             }
         }

@@ -288,6 +288,100 @@ fn busy_gateway_is_not_blamed_for_a_late_claim() {
     }
 }
 
+#[rstest]
+#[case::alone(&[0])]
+#[case::with_its_peer(&[0, 1])]
+fn busy_switch_keeps_its_ports(#[case] nodes: &[usize]) {
+    let mut simulation = Simulation::with_ports(&[&[0, 1]]);
+    simulation.wait(1);
+    for node in nodes {
+        simulation.apply(&Event::Fail(*node, Fault::BusySwitch, 160));
+    }
+    for _ in 0..200 {
+        simulation.wait(1);
+        assert_eq!(
+            [0, 1].map(|node| simulation.phase(node)),
+            [NodePhase::Active; 2]
+        );
+    }
+    assert_eq!(simulation.host(), Some(0));
+}
+
+#[test]
+fn busy_switch_gets_no_ports() {
+    let mut simulation = Simulation::with_ports(&[&[0, 1, 2]]);
+    simulation.apply(&Event::Fail(1, Fault::BusySwitch, FOREVER));
+    simulation.wait(100);
+    simulation.apply(&Event::Ask(0, Request::Park));
+    simulation.wait(10);
+    assert_eq!(simulation.host(), Some(2));
+}
+
+/// OVN moves no port of node 1, so only the BFD sessions of its peer show that it is dead.
+#[rstest]
+#[case::active(0, 2)]
+#[case::backup(1, 92)]
+fn dead_switch_fails_over(#[case] node: usize, #[case] seconds: i64) {
+    let mut simulation = Simulation::with_ports(&[&[0, 1]]);
+    simulation.apply(&Event::Fail(node, Fault::DeadSwitch, FOREVER));
+    simulation.wait(seconds);
+    let gateway = &simulation.world.machines[node].chassis_node;
+    assert_eq!(gateway.parking_cause(), Some(ParkingCause::Failure));
+}
+
+/// Node 1 is too busy to release the port, and node 0 too busy to claim it.
+#[test]
+fn busy_switch_does_not_end_its_return() {
+    let mut simulation = Simulation::with_ports(&[&[0, 1]]);
+    simulation.apply(&Event::Ask(0, Request::Park));
+    simulation.wait(30);
+    simulation.apply(&Event::Ask(0, Request::Release));
+    simulation.wait_for_batch(0, 0);
+    for (node, fault) in [(0, Fault::BusySwitch), (0, Fault::Hung), (1, Fault::Hung)] {
+        simulation.apply(&Event::Fail(node, fault, 30));
+    }
+
+    for _ in 0..40 {
+        simulation.wait(1);
+        assert_eq!(simulation.world.choice(0), Some(0));
+    }
+    assert_eq!(simulation.host(), Some(0));
+}
+
+/// The gateway that was updated first is the successor of the second.
+#[rstest]
+#[case::ovn_controller(Fault::Hung, 22)]
+#[case::switch(Fault::BusySwitch, 60)]
+fn busy_successor_does_not_reverse_the_move_of_a_rollout(
+    #[case] fault: Fault,
+    #[case] seconds: i64,
+) {
+    let mut simulation = Simulation::with_ports(&[&[0, 1][..], &[1, 0]].repeat(40));
+    simulation.wait(1);
+    simulation.apply(&Event::Rollout);
+    let is_updated = |simulation: &Simulation, node: usize| {
+        simulation.world.machines[node].pods[0].uid == simulation.world.pod_revision
+    };
+    let (first, second) = loop {
+        assert!(simulation.world.second < FOREVER);
+        simulation.wait(1);
+        let mut pairs = [(0, 1), (1, 0)].into_iter();
+        if let Some(pair) = pairs.find(|(first, second)| {
+            is_updated(&simulation, *first) && simulation.phase(*second) == NodePhase::MovingTraffic
+        }) {
+            break pair;
+        }
+    };
+
+    simulation.apply(&Event::Fail(first, fault, seconds));
+    for _ in 0..seconds {
+        simulation.wait(1);
+        assert_eq!(simulation.phase(second), NodePhase::MovingTraffic);
+    }
+    simulation.wait(60);
+    assert!(is_updated(&simulation, second));
+}
+
 /// The second batch has one port for node 1, which is busy, and one for node 2, which is broken.
 #[test]
 fn each_successor_of_a_batch_has_its_own_timeout() {
@@ -310,6 +404,58 @@ fn gateway_that_stays_busy_is_passed_over() {
     simulation.apply(&Event::Fail(1, Fault::Hung, FOREVER));
     simulation.wait(95);
     assert_eq!(simulation.host(), Some(2));
+}
+
+#[test]
+fn gateway_announces_the_ports_that_move_to_it() {
+    let mut simulation = Simulation::with_ports(&[&[0, 1], &[1, 0]]);
+    let list = |simulation: &Simulation, node: usize| {
+        let placement = &simulation.world.machines[node]
+            .chassis_node
+            .lifecycle()
+            .placement;
+        Vec::from_iter(
+            placement
+                .announcements
+                .iter()
+                .map(|a| (a.mac.clone(), a.vlan)),
+        )
+    };
+    for (request, target) in [(Request::Park, 1), (Request::Release, 0)] {
+        simulation.apply(&Event::Ask(0, request));
+        simulation.wait_for_batch(0, target);
+        assert_eq!(list(&simulation, target), []);
+
+        simulation.wait(1);
+        let expected = ("0a:00:00:00:00:00".to_owned(), Some(7));
+        assert_eq!(list(&simulation, target), [expected]);
+        assert_eq!(list(&simulation, 1 - target), []);
+        simulation.wait(5);
+        assert_eq!(list(&simulation, target), []);
+    }
+}
+
+#[test]
+fn move_ends_once_the_old_gateway_has_recomputed_its_flows() {
+    let mut simulation = Simulation::with_ports(&[&[0, 1, 2][..]; 30]);
+    simulation.apply(&Event::Lag(0, 3));
+    simulation.apply(&Event::Lag(1, 3));
+    for (request, phase, old) in [
+        (Request::Park, NodePhase::Parked, 0),
+        (Request::Release, NodePhase::Active, 1),
+    ] {
+        simulation.apply(&Event::Ask(0, request));
+        while simulation.phase(0) != phase {
+            assert!(simulation.world.second < FOREVER);
+            simulation.wait(1);
+        }
+        let node = &simulation.world.machines[old].chassis_node;
+        let recomputed = node.lifecycle().recompute_barrier;
+        assert_eq!(recomputed, Some(node.passed_barrier()), "{request:?}");
+        assert_eq!(recomputed, node.lifecycle().barrier, "{request:?}");
+    }
+    let bystander = simulation.world.machines[2].chassis_node.lifecycle();
+    assert_eq!(bystander.recompute_barrier, None);
 }
 
 /// Each restart begins before the successor has passed its barrier.

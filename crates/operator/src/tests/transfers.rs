@@ -96,6 +96,19 @@ fn connections_arrive_before_their_ports(#[case] simulation: Simulation, #[case]
     invariants::check_converged(&simulation.world).unwrap();
 }
 
+#[test]
+fn old_gateway_walks_its_table_once_per_batch() {
+    let ports = [&[0, 1][..], &[0, 2]].repeat(40);
+    let mut simulation = Simulation::with_ports(&ports).with_transfers();
+    simulation.park();
+
+    // One port, then eight batches, and the second copy of the last.
+    assert_eq!(simulation.connections.walks.len(), 10);
+    assert_eq!(simulation.oldest_missing(), None);
+    assert_eq!(simulation.connections.count_on(0), 0);
+    assert_eq!(simulation.summary(0).incomplete_routers, 0);
+}
+
 /// The gateways of port 6 are the nodes 2, 3 and 0.
 #[test]
 fn connections_follow_an_unclaimed_port() {
@@ -141,6 +154,7 @@ fn failing_peer_delays_a_move_for_a_limited_time(
     assert!(delay <= max_delay, "{delay}");
     assert_eq!(simulation.count_ports(1), 100);
     assert_eq!(simulation.problems(0), [problem]);
+    assert_eq!(simulation.summary(0).incomplete_routers, 100);
 }
 
 #[rstest]
@@ -239,6 +253,27 @@ fn second_pass_does_not_hide_an_incomplete_first() {
 
     simulation.park();
     assert_eq!(simulation.problems(0), [TransferProblem::TimedOut]);
+    assert_ne!(simulation.connections.count_on(0), 0);
+}
+
+#[test]
+fn old_gateway_keeps_the_entries_of_a_router_with_another_port_on_it() {
+    let mut simulation = Simulation::with_ports(&[&[0, 1], &[0]]).with_transfers();
+    simulation.world.databases.attach_to_router(1, 0);
+    simulation.connections.duration = 5;
+    simulation.park_until_first_batch();
+    simulation.wait(2);
+
+    let transfers = &simulation.world.machines[0]
+        .chassis_node
+        .lifecycle()
+        .transfers;
+    let receiver = &simulation.world.machines[1]
+        .chassis_node
+        .lifecycle()
+        .transfers;
+    assert_eq!(receiver[0].action, TransferAction::Add);
+    assert_eq!(transfers[0].action, TransferAction::Send);
 }
 
 #[test]

@@ -66,6 +66,10 @@ pub enum Fault {
     Silent,
     /// Open vSwitch cannot set up an interface that no traffic needs. Only in fixed histories.
     Interface,
+    /// The main thread of ovs-vswitchd is blocked, but BFD works. Only in fixed histories.
+    BusySwitch,
+    /// ovs-vswitchd has exited. Only in fixed histories.
+    DeadSwitch,
 }
 
 pub const FAULTS: [Fault; 14] = {
@@ -201,7 +205,8 @@ impl Machine {
 
     /// Whether the other nodes have a BFD session with it.
     pub fn is_alive(&self) -> bool {
-        !self.has(&[Fault::Power, Fault::Tunnels]) && self.restarting_since.is_none()
+        !self.has(&[Fault::Power, Fault::Tunnels, Fault::DeadSwitch])
+            && self.restarting_since.is_none()
     }
 
     pub fn forwards(&self) -> bool {
@@ -369,7 +374,8 @@ impl Machine {
     fn run_agent(&mut self, second: i64) -> bool {
         let node = &self.chassis_node;
         let barrier = node.lifecycle().barrier.unwrap_or(0);
-        let is_idle = !self.has(&[Fault::Hung]) && self.restarting_since.is_none();
+        let is_idle =
+            !self.has(&[Fault::Hung, Fault::BusySwitch]) && self.restarting_since.is_none();
         let is_current = self.answers.0 || self.probe != Some(ProbeState::Answered);
         let passes_barrier = barrier != node.passed_barrier() && is_idle && is_current;
         if passes_barrier {
@@ -408,13 +414,18 @@ impl Machine {
         };
         let no_flows = failure(Fault::NoFlows, "FlowRestoreOverdue");
         let interface = failure(Fault::Interface, "InterfaceError");
+        let is_unresponsive = self.has(&[Fault::BusySwitch, Fault::DeadSwitch]);
+        let unresponsive = is_unresponsive.then_some("NotResponding");
         let networks = [
             failure(Fault::Uplink, NETWORK),
             failure(Fault::UnusedUplink, UNUSED_NETWORK),
         ];
         let failed_networks = Vec::from_iter(networks.into_iter().flatten().map(str::to_owned));
         let reasons = [
-            (types::OVS_READY, restart.or(no_flows).or(interface)),
+            (
+                types::OVS_READY,
+                unresponsive.or(restart).or(no_flows).or(interface),
+            ),
             (
                 types::CONTROLLER_READY,
                 failure(Fault::Hung, "NotResponding"),
@@ -531,6 +542,9 @@ impl World {
             true => dead.to_vec(),
             false => Vec::from_iter((0..NODES).filter(|peer| *peer != gateway)),
         };
+        if machine.has(&[Fault::BusySwitch, Fault::DeadSwitch]) {
+            return;
+        }
         if machine.has(&[Fault::Route]) && !down.contains(&FAR_NODE) {
             down.push(FAR_NODE);
         }

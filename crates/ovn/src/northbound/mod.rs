@@ -9,7 +9,7 @@ pub mod view;
 
 pub use index::GatewayIndex;
 pub use priority::{Step, commit_steps, plan_lowering, plan_restoration};
-pub use queries::{PhysicalNetworks, fetch_networks, fetch_pins};
+pub use queries::{Localnet, PhysicalNetworks, fetch_networks, fetch_pins};
 pub use view::{Candidate, GatewayPort, GatewayView};
 
 use std::time::Duration;

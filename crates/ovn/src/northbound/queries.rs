@@ -19,6 +19,19 @@ pub struct PhysicalNetworks {
     pub routed: BTreeMap<String, Vec<String>>,
     /// Networks by the UUID of the switch port.
     pub switched: BTreeMap<Uuid, Vec<String>>,
+    /// The `localnet` ports through which each router port announces its addresses, by its name.
+    /// A port with `options:disable_garp_rarp` has none.
+    pub localnets: BTreeMap<String, Vec<Localnet>>,
+}
+
+/// A logical switch port of type `localnet`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Localnet {
+    pub name: String,
+    /// `options:network_name`.
+    pub network: String,
+    /// The VLAN ID, or `None` for a flat network.
+    pub vlan: Option<i64>,
 }
 
 impl PhysicalNetworks {
@@ -37,13 +50,19 @@ pub async fn fetch_networks(
     client: &Client,
     timeout: Duration,
 ) -> Result<PhysicalNetworks, OvnError> {
-    let select_localnets = [select_switch_ports("localnet")];
+    let columns = ["_uuid", "options", "name", "tag"];
+    let select_localnets = [select_switch_ports("localnet", &columns)];
     let outcomes = client.transact(&select_localnets, timeout).await?;
 
     let mut localnets = BTreeMap::new();
     for row in outcomes.iter().flat_map(Outcome::rows) {
         if let Some(network) = row.map_entry("options", "network_name")? {
-            localnets.insert(row.own_uuid()?, network.to_owned());
+            let localnet = Localnet {
+                name: row.text("name")?.to_owned(),
+                network: network.to_owned(),
+                vlan: row.optional_integer("tag")?,
+            };
+            localnets.insert(row.own_uuid()?, localnet);
         }
     }
     if localnets.is_empty() {
@@ -51,7 +70,7 @@ pub async fn fetch_networks(
     }
 
     // One operation per localnet port is affordable: a deployment has only a few.
-    let mut plan = vec![select_switch_ports("router")];
+    let mut plan = vec![select_switch_ports("router", &["_uuid", "options"])];
     for port in localnets.keys() {
         let has_port = vec![Condition::includes("ports", *port)];
         plan.push(Operation::select("Logical_Switch", has_port, &["ports"]));
@@ -61,37 +80,48 @@ pub async fn fetch_networks(
     Ok(parse_networks(&localnets, &outcomes)?)
 }
 
-fn select_switch_ports(port_type: &str) -> Operation {
+fn select_switch_ports(port_type: &str, columns: &[&str]) -> Operation {
     let has_type = vec![Condition::equals("type", port_type)];
-    Operation::select("Logical_Switch_Port", has_type, &["_uuid", "options"])
+    Operation::select("Logical_Switch_Port", has_type, columns)
 }
 
 /// `outcomes` holds the switch ports of type `router`, followed by the switch of each localnet.
 fn parse_networks(
-    localnets: &BTreeMap<Uuid, String>,
+    localnets: &BTreeMap<Uuid, Localnet>,
     outcomes: &[Outcome],
 ) -> Result<PhysicalNetworks, ValueError> {
-    let mut networks = PhysicalNetworks::default();
-    for (network, outcome) in localnets.values().zip(outcomes.iter().skip(1)) {
+    let mut by_port: BTreeMap<Uuid, Vec<&Localnet>> = BTreeMap::new();
+    for (localnet, outcome) in localnets.values().zip(outcomes.iter().skip(1)) {
         for switch in outcome.rows() {
             for port in switch.uuids("ports")? {
-                networks
-                    .switched
-                    .entry(port)
-                    .or_default()
-                    .push(network.clone());
+                by_port.entry(port).or_default().push(localnet);
             }
         }
     }
 
+    let mut networks = PhysicalNetworks::default();
+    for (port, segments) in &by_port {
+        networks.switched.insert(*port, name_networks(segments));
+    }
     for peer in outcomes.first().map(Outcome::rows).unwrap_or_default() {
-        if let Some(segments) = networks.switched.get(&peer.own_uuid()?)
-            && let Some(name) = peer.map_entry("options", "router-port")?
-        {
-            networks.routed.insert(name.to_owned(), segments.clone());
+        let segments = by_port.get(&peer.own_uuid()?);
+        let Some((segments, name)) = segments.zip(peer.map_entry("options", "router-port")?) else {
+            continue;
+        };
+        networks
+            .routed
+            .insert(name.to_owned(), name_networks(segments));
+        if peer.map_entry("options", "disable_garp_rarp")? != Some("true") {
+            let segments = segments.iter().copied().cloned().collect();
+            networks.localnets.insert(name.to_owned(), segments);
         }
     }
     Ok(networks)
+}
+
+fn name_networks(segments: &[&Localnet]) -> Vec<String> {
+    let names = segments.iter().map(|localnet| localnet.network.clone());
+    names.collect()
 }
 
 /// The tables and `options` keys that pin a row to a chassis. A value that lists several chassis
@@ -155,13 +185,20 @@ mod tests {
 
     use super::*;
 
+    fn segment(network: &str) -> Localnet {
+        Localnet {
+            network: network.to_owned(),
+            ..Localnet::default()
+        }
+    }
+
     #[test]
     fn external_port_uses_switch_network() {
         let [localnet, port, elsewhere] = [1, 2, 3].map(Uuid::from_u128);
         let switch = Row::new().with("ports", Datum::set([localnet, port]));
         let outcomes = [Outcome::Rows(vec![]), Outcome::Rows(vec![switch])];
         let networks = parse_networks(
-            &BTreeMap::from([(localnet, "physnet1".to_owned())]),
+            &BTreeMap::from([(localnet, segment("physnet1"))]),
             &outcomes,
         )
         .unwrap();
@@ -178,7 +215,7 @@ mod tests {
         let [first, second, port] = [1, 2, 3].map(Uuid::from_u128);
         let switch = Row::new().with("ports", Datum::set([first, second, port]));
         let outcomes = [vec![], vec![switch.clone()], vec![switch]].map(Outcome::Rows);
-        let localnets = [(first, "rack1".to_owned()), (second, "rack2".to_owned())].into();
+        let localnets = [(first, segment("rack1")), (second, segment("rack2"))].into();
         let networks = parse_networks(&localnets, &outcomes).unwrap();
 
         let port = GatewayPort::new(port, "ext".into(), vec![]);

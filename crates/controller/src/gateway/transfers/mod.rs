@@ -1,40 +1,44 @@
 //! Has the agents transfer the connections of each batch of gateway ports. Pure.
 //!
+//! A batch is copied twice. The first copy is made just before its ports move. The second adds the
+//! connections that have opened in between, and lets the old gateway delete its entries. Each
+//! [`Pass`] makes the old gateway walk its whole table, so one pass serves two batches:
+//!
 //! ```text
-//! Idle ──► Before ──────────────► InTransit ──► After ──────────────────────► Idle
-//!          The batch has passed   The ports     A second pass adds what has
-//!          the gate, and waits    move.         opened since. The next batch
-//!          for the first pass.                  and the end of the move wait.
+//! gate ─► pass ──────────► batch 1 ─► gate ─► pass ───────────► batch 2 ─► pass
+//!         first copy of 1  moves              second copy of 1  moves      second copy of 2
+//!                                             first copy of 2
 //! ```
 //!
-//! The first pass follows the barrier, because that can take many seconds, in which the copy would
-//! age. Each pass has a deadline, and the ports move whatever its result.
-//! Nothing but the summary is stored, so a new leader skips the second pass of one batch.
+//! A pass follows the gate, because that can take many seconds, in which a first copy would age.
+//! Each pass has a deadline, and the ports move whatever its result. Nothing but the summary is
+//! stored, so a new leader skips the second copy of one batch.
 
 mod pass;
 mod routes;
+mod summary;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::{
-    ConnectionTransfer, MoveState, OVNChassisNode, TransferAction, TransferFailure,
-    TransferProblem, TransferResult, TransferSummary,
+    ConnectionTransfer, MoveState, OVNChassisNode, TransferAction, TransferProblem, TransferResult,
 };
 
 pub use self::pass::Assignment;
-use self::pass::Pass;
-use self::routes::{Route, Routers};
+use self::pass::{Outcome, Pass};
+use self::routes::Route;
+use self::summary::Summary;
 use super::cloud::{Cloud, Now};
+use super::gate::Clearance;
 use super::port_move::Progress;
 use super::successors::Hosts;
 
-/// After this many passes in a row have failed, a batch skips that pair of gateways.
-const MAX_FAILED_PASSES: u32 = 2;
+/// After this many first copies in a row have failed, a batch skips that pair of gateways.
+const MAX_FAILURES: u32 = 2;
 /// How much time one move may lose in passes that break off or have to be repeated. What is left
 /// of it is the timeout of a pass. Once none is left, a pair that is skipped stays skipped.
 const LOST_TIME_LIMIT: Duration = Duration::from_secs(60);
@@ -48,9 +52,15 @@ pub struct Move<'a> {
     pub id: &'a SystemId,
     /// `spec.drain.transferConnections`.
     pub is_enabled: bool,
-    /// The batch that is due, if any, has passed the gate.
-    pub is_cleared: bool,
+    /// What the gate says about the batch that is due, if there is one.
+    pub clearance: &'a Clearance,
     pub now: Now,
+}
+
+impl Move<'_> {
+    fn is_cleared(&self) -> bool {
+        *self.clearance == Clearance::Granted
+    }
 }
 
 /// What the move has to wait for.
@@ -58,91 +68,67 @@ pub struct Move<'a> {
 pub enum Wait {
     /// A pass, for at most this long. The agents have yet to get these assignments.
     Pass(Duration, Vec<Assignment>),
-    /// A new barrier. The first pass has failed, perhaps because a gateway has failed since it
-    /// passed the last one.
+    /// A new barrier. A first copy has failed, perhaps because a gateway has failed since it passed
+    /// the last one.
     Barrier,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Stage {
-    #[default]
-    Idle,
-    Before,
-    InTransit,
-    After,
+/// A batch between its two copies.
+#[derive(Clone, Debug, Default)]
+struct Batch {
+    /// Its ports, and where they were.
+    hosts: Hosts,
+    first_results: BTreeMap<Route, TransferResult>,
+}
+
+/// The first copies on one route that have failed in a row.
+#[derive(Clone, Debug, Default)]
+struct Failures {
+    count: u32,
+    latest: TransferResult,
 }
 
 /// The transfers of the moves of one node.
 #[derive(Clone, Debug, Default)]
 pub struct Transfers {
-    stage: Stage,
+    /// The batch whose ports are about to move.
+    next: Option<Batch>,
+    /// The batch whose ports have been sent on their way, until its second copy has ended.
+    previous: Option<Batch>,
     /// The pass that is running.
     pass: Option<Pass>,
-    /// The ports of the current batch, and where they were.
-    hosts: Hosts,
     /// See [`LOST_TIME_LIMIT`].
     lost_time: Duration,
-    first_results: BTreeMap<Route, TransferResult>,
-    failed_passes: BTreeMap<Route, u32>,
-    /// The desired `status.lifecycle.lastTransfer`.
-    pub summary: Option<TransferSummary>,
+    failures: BTreeMap<Route, Failures>,
+    pub summary: Summary,
 }
 
 impl Transfers {
-    /// Returns what to wait for, if anything. Once the first pass is over, it reduces the batch in
-    /// `progress` to the ports of that pass.
+    /// Returns what to wait for, if anything. Once the batch in `progress` has its first copy, it is
+    /// reduced to the ports that were copied.
     pub fn update(
         &mut self,
         cloud: &impl Cloud,
         input: Move<'_>,
         progress: &mut Progress,
     ) -> Option<Wait> {
-        // After a failover, the first pass would replace entries that are in use.
-        if self.stage == Stage::Before
-            && !self.is_batch_pending(progress)
-            && let Some(pass) = &mut self.pass
-        {
-            pass.cancel();
-        }
-
         loop {
-            if let Some(mut pass) = self.pass.take() {
-                if let Some(time_left) = pass.poll(cloud, input.now.monotonic) {
-                    let assignments = pass.plan_assignments(cloud, input.id);
-                    self.pass = Some(pass);
-                    return Some(Wait::Pass(time_left, assignments));
-                }
-
-                let duration = pass.age(input.now.monotonic);
-                let results = pass.into_results();
-                let is_outdated = self.stage == Stage::Before && !input.is_cleared;
-                if is_outdated || results.values().any(has_broken_off) {
-                    self.lost_time += duration;
-                }
-
-                let needs_barrier = self.stage == Stage::Before && results.values().any(has_failed);
-                for (route, result) in results {
-                    self.record_result(cloud, route, result);
-                }
-                if needs_barrier {
-                    return Some(Wait::Barrier);
-                }
+            if let Some(wait) = self.poll_pass(cloud, input, progress) {
+                return Some(wait);
             }
-            self.stage = self.next_stage(cloud, input, progress)?;
+            if self.release_batch(cloud, input, progress) {
+                return None;
+            }
+            self.pass = Some(self.start_pass(cloud, input, progress)?);
         }
     }
 
-    /// Completes the summary, unless a batch still lacks its second pass.
+    /// Completes the summary, unless a batch still lacks its second copy.
     pub fn end_move(&mut self, now: Timestamp) {
-        if self.stage != Stage::Idle {
-            return;
-        }
-        self.failed_passes.clear();
-        self.lost_time = Duration::ZERO;
-        if let Some(summary) = &mut self.summary {
-            // The API stores whole seconds.
-            let time = Timestamp::from_second(now.as_second()).unwrap_or(now);
-            summary.completion_time.get_or_insert(Time(time));
+        if self.next.is_none() && self.previous.is_none() {
+            self.failures.clear();
+            self.lost_time = Duration::ZERO;
+            self.summary.complete(now);
         }
     }
 
@@ -150,109 +136,171 @@ impl Transfers {
         LOST_TIME_LIMIT.saturating_sub(self.lost_time)
     }
 
-    /// Whether the next batch still has a port of the first pass.
-    fn is_batch_pending(&self, progress: &Progress) -> bool {
-        let batch = progress.transaction.iter().filter(|t| t.is_batch());
-        let mut ports = batch.flat_map(|batch| batch.ports());
-        ports.any(|port| self.hosts.contains_key(port))
+    /// Whether the batch that is due still has a port of [`Self::next`].
+    fn is_next_due(&self, progress: &Progress) -> bool {
+        let is_copied = |port| self.next.iter().any(|next| next.hosts.contains_key(port));
+        let due = progress.batch();
+        due.is_some_and(|due| due.ports().any(is_copied))
     }
 
-    /// Returns `None` to stay in the current stage. No pass is running.
-    fn next_stage(
+    /// Records the results of the pass once it has ended.
+    fn poll_pass(
+        &mut self,
+        cloud: &impl Cloud,
+        input: Move<'_>,
+        progress: &Progress,
+    ) -> Option<Wait> {
+        let mut pass = self.pass.take()?;
+        if !self.is_next_due(progress) {
+            // After a failover, a first copy would replace entries that are in use.
+            pass.cancel_first_copies();
+        }
+        if let Some(time_left) = pass.poll(cloud, input.now.monotonic) {
+            let assignments = pass.plan_assignments(cloud);
+            self.pass = Some(pass);
+            return Some(Wait::Pass(time_left, assignments));
+        }
+
+        let duration = pass.age(input.now.monotonic);
+        let outcomes = pass.into_outcomes();
+        let is_outdated = self.next.is_some() && !input.is_cleared();
+        if is_outdated || outcomes.iter().any(|copy| has_broken_off(&copy.result)) {
+            self.lost_time += duration;
+        }
+
+        let previous = self.previous.take().unwrap_or_default();
+        let mut wait = None;
+        for outcome in outcomes {
+            if !outcome.is_first {
+                let first = previous.first_results.get(&outcome.route);
+                self.summary.add_counts(cloud, first, &outcome);
+                continue;
+            }
+            if has_failed(&outcome.result) {
+                wait = Some(Wait::Barrier);
+            }
+            self.record_first_copy(outcome);
+        }
+        wait
+    }
+
+    fn record_first_copy(&mut self, Outcome { route, result, .. }: Outcome) {
+        if has_failed(&result) {
+            let failures = self.failures.entry(route.clone()).or_default();
+            failures.count += 1;
+            failures.latest = result.clone();
+        } else {
+            self.failures.remove(&route);
+        }
+        if let Some(next) = &mut self.next {
+            next.first_results.insert(route, result);
+        }
+    }
+
+    /// Returns whether the batch that is due has its first copy, so that its ports may move.
+    fn release_batch(
         &mut self,
         cloud: &impl Cloud,
         input: Move<'_>,
         progress: &mut Progress,
-    ) -> Option<Stage> {
-        let is_settled = progress.is_settled();
-        let is_pending = self.is_batch_pending(progress);
-        let batch = progress.transaction.as_mut().filter(|t| t.is_batch());
-        match self.stage {
-            Stage::Idle => {
-                let batch = batch.filter(|_| input.is_enabled && input.is_cleared)?;
-                self.first_results.clear();
-                self.hosts = routes::read_hosts(cloud, batch);
-                let routers = routes::predict(cloud, &self.hosts, batch);
-                self.start_pass(cloud, input, TransferAction::Replace, routers);
-                Some(Stage::Before)
-            }
-            Stage::Before => {
-                // A batch that is held up gets a new copy later, if there is time for one.
-                let is_due = input.is_cleared || self.time_left().is_zero();
-                let is_copied = |port: &String| self.hosts.contains_key(port);
-                let Some(batch) = batch.filter(|_| is_due && is_pending) else {
-                    return Some(Stage::InTransit);
-                };
-                batch.steps.retain(|step| step.ports.iter().any(is_copied));
-                None
-            }
-            Stage::InTransit if is_settled => {
-                let routers = routes::observe(cloud, &self.hosts);
-                let has_moved = !routers.is_empty();
-                if has_moved && !self.time_left().is_zero() {
-                    self.failed_passes.clear();
-                }
-                self.start_pass(cloud, input, TransferAction::Add, routers);
-                Some(Stage::After)
-            }
-            Stage::InTransit => None,
-            Stage::After => Some(Stage::Idle),
+    ) -> bool {
+        // A batch that is held up gets a new copy later, if there is time for one.
+        let is_usable = input.is_cleared() || self.time_left().is_zero();
+        let is_due = is_usable && self.is_next_due(progress);
+        let Some(next) = &self.next else {
+            return false;
+        };
+        let Some(due) = progress.transaction.as_mut().filter(|_| is_due) else {
+            self.previous = self.next.take();
+            return false;
+        };
+
+        let is_copied = |port: &String| next.hosts.contains_key(port);
+        due.steps.retain(|step| step.ports.iter().any(is_copied));
+        for (route, result) in &next.first_results {
+            self.summary.add_problem(cloud, route, result.problem);
         }
+        true
     }
 
+    /// Returns a pass with the copies that are due, or `None` if there are none yet.
     fn start_pass(
         &mut self,
         cloud: &impl Cloud,
         input: Move<'_>,
-        action: TransferAction,
-        routers: Routers,
-    ) {
-        let mut pass = Pass::new(input.now, self.time_left().max(MIN_TIMEOUT));
-        for (route, names) in routers {
-            let failed = self.failed_passes.get(&route).copied().unwrap_or(0);
-            if failed < MAX_FAILED_PASSES {
-                pass.add(cloud, input.id, action, route, names);
-            }
+        progress: &Progress,
+    ) -> Option<Pass> {
+        let due = progress.batch().filter(|_| input.is_enabled);
+        let awaits_barrier = matches!(input.clearance, Clearance::Ask(_) | Clearance::Busy(..));
+        let is_in_transit = self.previous.is_some() && !progress.is_settled();
+        let due = due.filter(|_| input.is_cleared());
+        if is_in_transit || awaits_barrier || (due.is_none() && self.previous.is_none()) {
+            return None;
         }
-        self.pass = Some(pass);
+
+        let mut pass = Pass::new(input.id, input.now, self.time_left().max(MIN_TIMEOUT));
+        self.add_second_copies(cloud, &mut pass);
+        if let Some(due) = due {
+            let mut next = Batch {
+                hosts: routes::read_hosts(cloud, due),
+                ..Batch::default()
+            };
+            for (route, routers) in routes::predict(cloud, &next.hosts, due) {
+                match self.find_lasting_failure(&route) {
+                    Some(result) => _ = next.first_results.insert(route, result.clone()),
+                    None => pass.add_first_copy(cloud, route, routers),
+                }
+            }
+            self.next = Some(next);
+        }
+        Some(pass)
     }
 
-    /// The summary gets the problems of both passes of a batch. It gets the counts of the second,
-    /// which sees all connections again, unless that was cut short.
-    fn record_result(&mut self, cloud: &impl Cloud, route: Route, result: TransferResult) {
-        let failed = self.failed_passes.entry(route.clone()).or_default();
-        *failed = if has_failed(&result) { *failed + 1 } else { 0 };
-        if self.stage == Stage::Before && *failed < MAX_FAILED_PASSES {
-            self.first_results.insert(route, result);
+    fn add_second_copies(&mut self, cloud: &impl Cloud, pass: &mut Pass) {
+        let Some(previous) = &self.previous else {
             return;
+        };
+        let moved = routes::observe(cloud, &previous.hosts);
+        if !moved.is_empty() && !self.time_left().is_zero() {
+            // Each batch tries again.
+            self.failures.clear();
         }
-        let first = self.first_results.remove(&route).unwrap_or_default();
-        let is_cut_short = !has_counted_all(&result) && result.transferred < first.transferred;
-        let counted = if is_cut_short { &first } else { &result };
 
-        self.summary.take_if(|earlier| earlier.is_complete());
-        let summary = self.summary.get_or_insert_default();
-        summary.transferred += i64::from(counted.transferred.max(0));
-        summary.missed += i64::from(counted.missed.max(0));
-        for reason in first.problem.into_iter().chain(result.problem) {
-            if summary.failures.iter().all(|known| known.reason != reason) {
-                summary.failures.push(TransferFailure {
-                    reason,
-                    source: cloud.display_name(&route.source),
-                    destination: cloud.display_name(&route.destination),
-                });
+        for (route, routers) in moved {
+            if self.find_lasting_failure(&route).is_some() {
+                self.summary.add_incomplete(routers.len());
+                continue;
             }
+            let first = previous.first_results.get(&route);
+            let action = match may_delete(cloud, &route, &routers, first) {
+                true => TransferAction::SendAndDelete,
+                false => TransferAction::Send,
+            };
+            pass.add_second_copy(cloud, route, routers, action);
         }
+    }
+
+    /// Returns the latest result on a route that is skipped.
+    fn find_lasting_failure(&self, route: &Route) -> Option<&TransferResult> {
+        let failures = self.failures.get(route)?;
+        (failures.count >= MAX_FAILURES).then_some(&failures.latest)
     }
 }
 
-/// Whether each connection of the batch is either `transferred` or `missed`.
-fn has_counted_all(result: &TransferResult) -> bool {
-    use TransferProblem::{Conflict, TableFull, UnsupportedProtocol, ZoneMissing};
-    matches!(
-        result.problem,
-        None | Some(ZoneMissing | TableFull | Conflict | UnsupportedProtocol)
-    )
+/// The old gateway keeps its entries if the `first` copy has failed, so that a return can still save
+/// the connections. It also needs them for a router that has another gateway port on it.
+fn may_delete(
+    cloud: &impl Cloud,
+    route: &Route,
+    routers: &BTreeSet<String>,
+    first: Option<&TransferResult>,
+) -> bool {
+    use TransferProblem::{Conflict, UnsupportedProtocol};
+    let is_copied = first.is_some_and(|first| {
+        first.missed.is_some()
+            && matches!(first.problem, None | Some(Conflict | UnsupportedProtocol))
+    });
+    is_copied && !routes::hosts_any(cloud, &route.source, routers)
 }
 
 /// Whether a transfer has taken time for nothing. One that was only too large has not failed: that

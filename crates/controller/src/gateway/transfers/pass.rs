@@ -1,4 +1,4 @@
-//! One copy of the connections of a batch: a transfer for each pair of gateways. Pure.
+//! The transfers that run together, and so share one walk of the old gateway's table. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -22,30 +22,44 @@ const REPORT_DELAY: Duration = Duration::from_secs(3);
 /// A new value for `status.lifecycle.transfers`, and the version of the object that it is for.
 pub type Assignment = (Arc<OVNChassisNode>, Vec<ConnectionTransfer>);
 
+/// One copy of the connections that take one route.
+#[derive(Clone, Debug)]
+pub struct Outcome {
+    pub route: Route,
+    /// It is made before the ports move.
+    pub is_first: bool,
+    /// The number of routers.
+    pub routers: usize,
+    pub result: TransferResult,
+}
+
+/// A copy, and what the agents have to do for it.
+#[derive(Clone, Debug)]
+struct Transfer {
+    outcome: Outcome,
+    /// The ends at the source and at the destination. `None` if it cannot start.
+    ends: Option<[ConnectionTransfer; 2]>,
+    is_running: bool,
+    /// Some routers did not fit into an OVNChassisNode.
+    is_truncated: bool,
+}
+
 #[derive(Clone, Debug)]
 pub struct Pass {
+    /// The node whose ports leave or return.
+    move_of: SystemId,
     start: Now,
     timeout: Duration,
-    /// What the agent of each chassis has to do.
-    transfers: BTreeMap<SystemId, Vec<ConnectionTransfer>>,
-    routers: usize,
-    /// The IDs of the transfers that have no result yet.
-    pending: BTreeMap<Route, String>,
-    results: BTreeMap<Route, TransferResult>,
-    /// The routes for which routers were left out.
-    truncated: BTreeSet<Route>,
+    transfers: Vec<Transfer>,
 }
 
 impl Pass {
-    pub fn new(start: Now, timeout: Duration) -> Self {
+    pub fn new(move_of: &SystemId, start: Now, timeout: Duration) -> Self {
         Self {
+            move_of: move_of.clone(),
             start,
             timeout,
-            transfers: BTreeMap::new(),
-            routers: 0,
-            pending: BTreeMap::new(),
-            results: BTreeMap::new(),
-            truncated: BTreeSet::new(),
+            transfers: Vec::new(),
         }
     }
 
@@ -53,87 +67,125 @@ impl Pass {
         now - self.start.monotonic
     }
 
-    /// Adds a transfer. `action` is that of the destination.
-    pub fn add(
-        &mut self,
-        cloud: &impl Cloud,
-        move_of: &SystemId,
-        action: TransferAction,
-        route: Route,
-        names: BTreeSet<String>,
-    ) {
-        let source = read_endpoint(cloud, &route.source);
-        let Some((source, destination)) = source.zip(read_endpoint(cloud, &route.destination))
-        else {
-            return self.fail(route, TransferProblem::NotOffered);
-        };
-        let routers = self.take_routers(&route, names);
-        if routers.is_empty() || self.pending.len() >= MAX_TRANSFERS {
-            return self.fail(route, TransferProblem::BatchTooLarge);
-        }
-
-        let unique = format!("{move_of} {route:?} {action:?} {}", self.start.wall);
-        let id = sha256_hex(&unique, TRANSFER_ID_LENGTH);
-        for (chassis, action, (address, fingerprint)) in [
-            (&route.source, TransferAction::Send, destination),
-            (&route.destination, action, source),
-        ] {
-            let transfers = self.transfers.entry(chassis.clone()).or_default();
-            transfers.push(ConnectionTransfer {
-                id: id.clone(),
-                move_of: move_of.to_string(),
-                action,
-                address: address.to_string(),
-                fingerprint,
-                routers: routers.clone(),
-                timeout_seconds: self.timeout.as_secs().try_into().unwrap_or(i32::MAX),
-            });
-        }
-        self.pending.insert(route, id);
+    pub fn add_first_copy(&mut self, cloud: &impl Cloud, route: Route, routers: BTreeSet<String>) {
+        let actions = [TransferAction::Send, TransferAction::Replace];
+        self.add(cloud, route, routers, actions);
     }
 
-    /// Returns those `names` that fit into an OVNChassisNode.
-    fn take_routers(&mut self, route: &Route, names: BTreeSet<String>) -> Vec<String> {
-        let total = names.len();
-        let mut names = Vec::from_iter(names);
-        names.retain(|name| name.len() <= MAX_STATUS_NAME_LENGTH);
-        names.truncate(MAX_TRANSFER_ROUTERS - self.routers);
+    /// `action` is that of the source.
+    pub fn add_second_copy(
+        &mut self,
+        cloud: &impl Cloud,
+        route: Route,
+        routers: BTreeSet<String>,
+        action: TransferAction,
+    ) {
+        self.add(cloud, route, routers, [action, TransferAction::Add]);
+    }
 
-        self.routers += names.len();
-        if names.len() < total {
-            self.truncated.insert(route.clone());
-        }
-        names
+    fn add(
+        &mut self,
+        cloud: &impl Cloud,
+        route: Route,
+        routers: BTreeSet<String>,
+        [sending, receiving]: [TransferAction; 2],
+    ) {
+        let is_first = receiving == TransferAction::Replace;
+        let listed = self.select_routers(&routers, is_first);
+        let source = read_endpoint(cloud, &route.source);
+        let endpoints = source.zip(read_endpoint(cloud, &route.destination));
+
+        let unique = format!(
+            "{} {route:?} {receiving:?} {}",
+            self.move_of, self.start.wall
+        );
+        let build_end = |action, (address, fingerprint): (SocketAddr, String)| ConnectionTransfer {
+            id: sha256_hex(&unique, TRANSFER_ID_LENGTH),
+            move_of: self.move_of.to_string(),
+            action,
+            address: address.to_string(),
+            fingerprint,
+            routers: listed.clone(),
+            timeout_seconds: self.timeout.as_secs().try_into().unwrap_or(i32::MAX),
+        };
+        let ends = match endpoints {
+            None => Err(TransferProblem::NotOffered),
+            Some(_) if listed.is_empty() || self.transfers.len() >= MAX_TRANSFERS => {
+                Err(TransferProblem::BatchTooLarge)
+            }
+            Some((source, destination)) => Ok([
+                build_end(sending, destination),
+                build_end(receiving, source),
+            ]),
+        };
+
+        self.transfers.push(Transfer {
+            outcome: Outcome {
+                route,
+                is_first,
+                routers: routers.len(),
+                result: TransferResult {
+                    problem: ends.as_ref().err().copied(),
+                    ..TransferResult::default()
+                },
+            },
+            is_running: ends.is_ok(),
+            is_truncated: listed.len() < routers.len(),
+            ends: ends.ok(),
+        });
+    }
+
+    /// Returns those `routers` that fit into an OVNChassisNode, beside the others of their batch.
+    fn select_routers(&self, routers: &BTreeSet<String>, is_first: bool) -> Vec<String> {
+        let outcomes = self.transfers.iter().map(|transfer| &transfer.outcome);
+        let same_batch = outcomes.filter(|other| other.is_first == is_first);
+        let listed: usize = same_batch.map(|other| other.routers).sum();
+        let room = MAX_TRANSFER_ROUTERS.saturating_sub(listed);
+
+        let valid = routers
+            .iter()
+            .filter(|name| name.len() <= MAX_STATUS_NAME_LENGTH);
+        valid.take(room).cloned().collect()
     }
 
     /// Collects the agents' results. Returns how long to wait for the others, if at all.
     pub fn poll(&mut self, cloud: &impl Cloud, now: Instant) -> Option<Duration> {
         let time_left = time_until(self.start.monotonic + self.timeout + REPORT_DELAY, now);
-        for (route, id) in std::mem::take(&mut self.pending) {
-            if let Some(result) = read_result(cloud, &route.destination, &id) {
-                self.results.insert(route, result);
-            } else if time_left.is_some() && read_endpoint(cloud, &route.destination).is_some() {
-                self.pending.insert(route, id);
-            } else {
-                self.fail(route, TransferProblem::TimedOut);
-            }
+        for transfer in &mut self.transfers {
+            transfer.poll(cloud, time_left.is_none());
         }
-        time_left.filter(|_| !self.pending.is_empty())
+        let is_running = self.transfers.iter().any(|transfer| transfer.is_running);
+        time_left.filter(|_| is_running)
     }
 
-    /// Ends the transfers that have no result yet.
-    pub fn cancel(&mut self) {
-        for route in std::mem::take(&mut self.pending).into_keys() {
-            self.fail(route, TransferProblem::TimedOut);
+    /// Ends and withdraws the first copies that have no result yet.
+    pub fn cancel_first_copies(&mut self) {
+        for transfer in &mut self.transfers {
+            if transfer.is_running && transfer.outcome.is_first {
+                transfer.time_out();
+                transfer.ends = None;
+            }
         }
     }
 
     /// Replaces the earlier transfers of this move, and keeps those of other moves.
-    pub fn plan_assignments(&self, cloud: &impl Cloud, move_of: &SystemId) -> Vec<Assignment> {
-        let assignments = self.transfers.iter().filter_map(|(chassis, own)| {
+    pub fn plan_assignments(&self, cloud: &impl Cloud) -> Vec<Assignment> {
+        let mut by_chassis: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for Transfer { outcome, ends, .. } in &self.transfers {
+            let route = &outcome.route;
+            let sending = ends.iter().map(|[source, _]| source);
+            by_chassis.entry(&route.source).or_default().extend(sending);
+            let receiving = ends.iter().map(|[_, destination]| destination);
+            by_chassis
+                .entry(&route.destination)
+                .or_default()
+                .extend(receiving);
+        }
+
+        let assignments = by_chassis.into_iter().filter_map(|(chassis, own)| {
             let node = cloud.node(chassis)?.chassis_node;
             let stored = &node.lifecycle().transfers;
-            let others = stored.iter().filter(|t| t.move_of != move_of.as_str());
+            let others = stored.iter().filter(|t| t.move_of != self.move_of.as_str());
             let mut all = Vec::from_iter(others.chain(own).take(MAX_TRANSFERS).cloned());
             // Two moves must agree on the order, or they would keep rewriting the list.
             all.sort_by(|a, b| a.id.cmp(&b.id));
@@ -142,16 +194,35 @@ impl Pass {
         assignments.collect()
     }
 
-    pub fn into_results(mut self) -> BTreeMap<Route, TransferResult> {
-        for route in self.truncated {
-            let result = self.results.entry(route).or_default();
-            result.problem.get_or_insert(TransferProblem::BatchTooLarge);
+    pub fn into_outcomes(self) -> Vec<Outcome> {
+        let transfers = self.transfers.into_iter();
+        transfers.map(|transfer| transfer.outcome).collect()
+    }
+}
+
+impl Transfer {
+    fn poll(&mut self, cloud: &impl Cloud, is_overdue: bool) {
+        let Some([_, end]) = self.ends.as_ref().filter(|_| self.is_running) else {
+            return;
+        };
+        let route = &self.outcome.route;
+        let is_gone = |chassis| read_endpoint(cloud, chassis).is_none();
+
+        if let Some(mut result) = read_result(cloud, &route.destination, &end.id) {
+            if self.is_truncated {
+                result.missed = None;
+                result.problem.get_or_insert(TransferProblem::BatchTooLarge);
+            }
+            self.outcome.result = result;
+            self.is_running = false;
+        } else if is_overdue || is_gone(&route.source) || is_gone(&route.destination) {
+            self.time_out();
         }
-        self.results
     }
 
-    fn fail(&mut self, route: Route, problem: TransferProblem) {
-        self.results.entry(route).or_default().problem = Some(problem);
+    fn time_out(&mut self) {
+        self.outcome.result.problem = Some(TransferProblem::TimedOut);
+        self.is_running = false;
     }
 }
 

@@ -50,6 +50,16 @@ pub fn observe(cloud: &impl Cloud, hosts: &Hosts) -> Routers {
     group(cloud, hosts, |port, _| read_host(cloud, port))
 }
 
+/// Whether one of the `routers` has a gateway port on the chassis. In doubt, it has.
+pub fn hosts_any(cloud: &impl Cloud, chassis: &SystemId, routers: &BTreeSet<String>) -> bool {
+    let has_router = cloud.southbound(|index| {
+        let ports = index.ports_on(chassis);
+        let mut hosted = ports.iter().filter_map(|port| index.router_of(port));
+        hosted.any(|router| routers.contains(router))
+    });
+    has_router.unwrap_or(true)
+}
+
 fn read_host(cloud: &impl Cloud, port: &str) -> Option<SystemId> {
     cloud
         .southbound(|index| index.bound_chassis(port).cloned())

@@ -1,0 +1,91 @@
+//! Chooses the MAC addresses that a gateway announces after their ports have moved to it. Pure.
+//!
+//! Inbound traffic goes to the old gateway until the physical switches see a frame from the new
+//! one. OVN sends its first gratuitous ARP only a second after the claim (`controller/garp_rarp.c`).
+//!
+//! This step of a move runs in the reconciler of the gateway that gets the ports.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use ovn_chassis_api::ids::SystemId;
+use ovn_chassis_api::{Announcement, MAX_ANNOUNCEMENTS, NodePhase};
+
+use super::cloud::{AssessedNode, Cloud};
+use super::wait::time_until;
+
+/// How long an address stays listed. By then, OVN has announced it too.
+const LIFETIME: Duration = Duration::from_secs(2);
+
+/// The gateway ports that arrive on one node.
+#[derive(Clone, Debug, Default)]
+pub struct Arrivals {
+    /// The ports that had their flows on the node at the previous update, if that is known.
+    hosted: Option<BTreeSet<String>>,
+    /// When each of the recent arrivals expires.
+    recent: BTreeMap<String, Instant>,
+}
+
+impl Arrivals {
+    /// Returns the new value of `status.lifecycle.announcements`.
+    pub fn update(
+        &mut self,
+        cloud: &impl Cloud,
+        node: &AssessedNode,
+        id: &SystemId,
+        now: Instant,
+    ) -> Vec<Announcement> {
+        let hosted = cloud.southbound(|index| &index.ports_on(id) - index.installing_ports());
+        let Ok(hosted) = hosted else {
+            *self = Self::default();
+            return Vec::new();
+        };
+        let previous = self.hosted.take().unwrap_or_else(|| hosted.clone());
+
+        for port in hosted.difference(&previous) {
+            if is_moved(cloud, node, id, port) {
+                self.recent.insert(port.clone(), now + LIFETIME);
+            }
+        }
+        self.recent
+            .retain(|port, expiry| now < *expiry && hosted.contains(port));
+        self.hosted = Some(hosted);
+        self.list_announcements(cloud).unwrap_or_default()
+    }
+
+    /// Returns the time until an announcement expires, if there is one.
+    pub fn time_to_expiry(&self, now: Instant) -> Option<Duration> {
+        time_until(*self.recent.values().max()?, now)
+    }
+
+    /// The agent skips the segments of a routed network that its node is not connected to.
+    fn list_announcements(&self, cloud: &impl Cloud) -> Option<Vec<Announcement>> {
+        self.recent.first_key_value()?;
+        let networks = cloud.networks()?;
+
+        let mut announcements = Vec::new();
+        for port in self.recent.keys() {
+            let mac = cloud.southbound(|index| index.mac_of(port).cloned()).ok()?;
+            let Some((mac, localnets)) = mac.zip(networks.localnets.get(port)) else {
+                continue;
+            };
+            announcements.extend(localnets.iter().map(|localnet| Announcement {
+                localnet_port: localnet.name.clone(),
+                vlan: localnet.vlan.and_then(|vlan| vlan.try_into().ok()),
+                mac: mac.clone(),
+            }));
+        }
+        announcements.truncate(MAX_ANNOUNCEMENTS);
+        Some(announcements)
+    }
+}
+
+/// Whether one of our moves has brought the port to the node. A new router needs no announcement,
+/// and would cause a query for its network.
+fn is_moved(cloud: &impl Cloud, node: &AssessedNode, id: &SystemId, port: &str) -> bool {
+    let rows = cloud.northbound(|index| index.effective_rows(port));
+    let rows = rows.unwrap_or_default();
+    let is_returning = node.chassis_node.phase() == NodePhase::Returning;
+    let is_candidate = rows.iter().any(|row| row.chassis == *id);
+    is_candidate && (is_returning || rows.iter().any(|row| row.is_lowered()))
+}

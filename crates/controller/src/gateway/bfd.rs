@@ -1,0 +1,39 @@
+//! Tells a busy `ovs-vswitchd` from a dead one, by what other gateways see of it. Pure.
+//!
+//! Its main thread serves the control socket, and can be blocked for minutes, for example by flushes
+//! of conntrack zones. Its other threads keep forwarding packets and sending BFD meanwhile.
+
+use ovn_chassis_api::MAX_UNREACHABLE_PEERS;
+use ovn_chassis_api::ids::SystemId;
+
+use super::cloud::{AssessedNode, Cloud};
+use crate::health::{DaemonState, has_unresponsive_switch};
+
+/// Returns the new value of `status.lifecycle.lostBFD` for the node with the system-id `id`.
+pub fn has_lost_sessions(cloud: &impl Cloud, node: &AssessedNode, id: &SystemId) -> bool {
+    if !has_unresponsive_switch(&node.chassis_node) {
+        return false;
+    }
+    let Ok(peers) = cloud.northbound(|index| index.peers_of(id)) else {
+        return node.chassis_node.lifecycle().placement.lost_bfd;
+    };
+
+    let mut peers = Vec::from_iter(peers.iter().filter_map(|peer| cloud.node(peer)));
+    peers.retain(|peer| peer.health.is_current());
+    if peers.is_empty() {
+        return node.chassis_node.lifecycle().placement.has_gateway_rows;
+    }
+
+    // A peer that is busy too, as both ends of a move can be, does not update its report.
+    peers.retain(|peer| peer.health.ovs == DaemonState::Ready);
+    !peers.is_empty() && !peers.iter().any(|peer| sees(peer, id))
+}
+
+/// A list that is full may lack the chassis for that reason.
+fn sees(peer: &AssessedNode, id: &SystemId) -> bool {
+    let unreachable = peer.chassis_node.unreachable_peers();
+    let is_listed = unreachable
+        .iter()
+        .any(|other| other.system_id == id.as_str());
+    !is_listed && unreachable.len() < MAX_UNREACHABLE_PEERS
+}

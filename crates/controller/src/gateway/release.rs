@@ -1,0 +1,75 @@
+//! The last step of a move: the old gateways remove what is left of the ports' flows. Pure.
+//!
+//! An ovn-controller can miss that it has lost a port, and then keeps answering for it. No database
+//! shows that, so the agent of each old gateway has it recompute its flows, and reports when that is
+//! done (`status.lifecycle.recomputeBarrier`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use ovn_chassis_api::ids::SystemId;
+
+use super::claims::CLAIM_TIMEOUT;
+use super::cloud::{AssessedNode, Cloud};
+use super::wait::time_until;
+
+/// What the end of a move waits for.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PendingRelease {
+    /// The chassis whose agents have yet to be asked.
+    pub unasked: BTreeSet<SystemId>,
+    /// The names of all nodes that are waited for.
+    pub nodes: Vec<String>,
+    pub time_left: Option<Duration>,
+}
+
+/// The gateways that ports have left.
+#[derive(Clone, Debug, Default)]
+pub struct Release {
+    /// The `recomputeBarrier` of each at its first check. Only a later one counts.
+    old_gateways: BTreeMap<SystemId, Option<i64>>,
+    first_checked_at: Option<Instant>,
+}
+
+impl Release {
+    /// Records that ports are leaving these gateways.
+    pub fn add(&mut self, ids: impl IntoIterator<Item = SystemId>) {
+        for id in ids {
+            self.old_gateways.insert(id, None);
+            self.first_checked_at = None;
+        }
+    }
+
+    /// Returns what is left to wait for. Call it only while no port is on its way.
+    pub fn check(&mut self, cloud: &impl Cloud, now: Instant) -> Option<PendingRelease> {
+        let since = *self.first_checked_at.get_or_insert(now);
+        let mut pending = PendingRelease {
+            time_left: time_until(since + CLAIM_TIMEOUT.get(), now),
+            ..PendingRelease::default()
+        };
+
+        self.old_gateways.retain(|id, initial| {
+            let Some(node) = cloud.node(id).filter(|_| pending.time_left.is_some()) else {
+                return false;
+            };
+            let requested = node.chassis_node.lifecycle().recompute_barrier.unwrap_or(0);
+            if requested == *initial.get_or_insert(requested) {
+                pending.unasked.insert(id.clone());
+            } else if node.chassis_node.passed_barrier() >= requested || !is_awaited(&node) {
+                return false;
+            }
+            pending.nodes.push(node.name().to_owned());
+            true
+        });
+        (!pending.nodes.is_empty()).then_some(pending)
+    }
+}
+
+/// A gateway that has failed is only asked, and recomputes once it can. One that stops loses its
+/// flows anyway.
+fn is_awaited(node: &AssessedNode) -> bool {
+    let health = &node.health;
+    let has_failed = node.chassis_node.lifecycle().placement.is_failing();
+    let may_answer = health.follows.is_yes() || (health.is_busy && health.is_restarting);
+    may_answer && !has_failed && health.stop.is_none()
+}
