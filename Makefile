@@ -72,7 +72,7 @@ bench-handover: packages tools ## Measure the time without new flows (FLOWS=, TU
 	source tests/lab/settings.bash && \
 		$(CARGO_BENCHMARK) --test agent -- --ignored --nocapture handover_time::
 
-bench-transfer: packages tools ## Measure a transfer of 100,000 connections between two agents
+bench-transfer: packages tools ## Measure a transfer of 100,000 connections, and a walk of a large table
 	tests/lab/build-binary
 	source tests/lab/settings.bash && \
 		$(CARGO_BENCHMARK) --test agent -- --ignored --nocapture --test-threads=1 transfers::

@@ -169,13 +169,15 @@ class Cloud:
         self.central.run(f"ip link set {port} master {switch}")
 
     def _use_vlan(self, vlan):
-        """The gateways get trunks, and the upstream router an access port."""
-        central = self.central
+        """Replaces the external switch with one that learns addresses for each VLAN."""
         self.nbctl(f"set Logical_Switch_Port provnet tag_request={vlan}")
-        central.run("ip link set ext type bridge vlan_filtering 1")
-        central.run(f"bridge vlan add dev ext-{self.upstream.name} vid {vlan} pvid untagged")
+        central = self.central
+        central.run("ip link delete ext")
+        start_switch(central)
+        central.run("ovs-vsctl add-br br-ext -- set Bridge br-ext datapath_type=netdev")
+        central.run(f"ovs-vsctl add-port br-ext ext-{self.upstream.name} tag={vlan}")
         for gateway in self.gateways:
-            central.run(f"bridge vlan add dev ext-{gateway.name} vid {vlan}")
+            central.run(f"ovs-vsctl add-port br-ext ext-{gateway.name} trunks={vlan}")
 
     def _add_bridge(self, host, switch):
         self._plug(host, switch)
@@ -192,9 +194,7 @@ class Cloud:
         self._plug(host, "mgmt")
         host.run(f"ip address add {self.node_ips[host]}/24 dev mgmt")
 
-        start_database(host, "db", f"{os.environ['OVS_PKGDATADIR']}/vswitch.ovsschema")
-        host.run("ovs-vsctl --no-wait init")
-        host.start("ovs-vswitchd", f"ovs-vswitchd --pidfile --disable-system {LOG_OPTIONS}")
+        start_switch(host)
         self._add_bridge(host, "tun")
         host.run(f"ovs-vsctl set Bridge br-tun other_config:hwaddr={mac_for(encap_ip)}")
         host.run(f"ip address add {encap_ip}/24 dev br-tun")
@@ -231,6 +231,12 @@ class Cloud:
             if len(commands) > 2000 or router is self.routers[-1]:
                 self.nbctl(*commands)
                 commands = []
+
+
+def start_switch(host):
+    start_database(host, "db", f"{os.environ['OVS_PKGDATADIR']}/vswitch.ovsschema")
+    host.run("ovs-vsctl --no-wait init")
+    host.start("ovs-vswitchd", f"ovs-vswitchd --pidfile --disable-system {LOG_OPTIONS}")
 
 
 def start_database(host, name, schema, *remotes):

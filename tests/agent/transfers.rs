@@ -230,6 +230,33 @@ fn duration_and_memory() {
     }
 }
 
+/// The entries are in zones that do not move. `nf_conntrack_max` limits their number.
+#[test]
+#[ignore = "a benchmark: make bench-transfer"]
+fn duration_of_a_walk() {
+    const ENTRIES_PER_ZONE: usize = 50_000;
+    const FIRST_ZONE: usize = 61000;
+    let limit = sh("sysctl -n net.netfilter.nf_conntrack_max");
+    let entries = (limit.trim().parse::<usize>().unwrap() / 2).min(1_000_000);
+    let zones = FIRST_ZONE..FIRST_ZONE + entries / ENTRIES_PER_ZONE;
+    let gateways = Gateways::start("agent-walk-time", 5);
+    for zone in zones.clone() {
+        gateways.seed(zone, ENTRIES_PER_ZONE);
+    }
+
+    for id in ["first", "second", "third"] {
+        let start = Instant::now();
+        let count = sh("conntrack -L 2>/dev/null | wc -l");
+        let baseline = start.elapsed();
+        let start = Instant::now();
+        gateways.transfer(id, "Replace");
+        let duration = start.elapsed();
+        let count = count.trim();
+        println!("walk of {count} entries: {duration:.2?}, baseline, conntrack -L: {baseline:.2?}");
+    }
+    sh(&format!("conntrack -D -d {SERVER} >/dev/null"));
+}
+
 #[test]
 #[ignore = "a benchmark: make bench-transfer"]
 fn idle_cost() {

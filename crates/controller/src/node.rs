@@ -28,7 +28,7 @@ use crate::drain::transactions::TRANSACTION_RETRY_DELAY;
 use crate::drain::{job_sync, jobs, objects, orphan, phase, report, transactions};
 use crate::gateway::cached_cloud::CachedCloud;
 use crate::gateway::cloud::Cloud;
-use crate::gateway::plans::Source;
+use crate::gateway::plan::Source;
 use crate::health;
 use crate::identity::hostname;
 use crate::provisioner::Provisioner;
@@ -213,7 +213,7 @@ impl Iteration<'_> {
                 objects::assign_transfers(ctx, &self.observed.placement.assignments).await?;
                 return Ok(Outcome::Changed);
             }
-            Next::Wait(_) if !self.observed.placement.barrier_requests().is_empty() => {
+            Next::Wait(_) if !self.observed.placement.barrier_requests.is_empty() => {
                 self.request_barrier().await?;
                 return Ok(Outcome::Changed);
             }
@@ -360,12 +360,12 @@ impl Iteration<'_> {
             self.observed.chassis_node.owner(),
             self.observed.now,
         );
-        for (id, must_recompute) in self.observed.placement.barrier_requests() {
+        for (id, must_recompute) in &self.observed.placement.barrier_requests {
             let Some(node) = cloud.node(id).map(|node| node.chassis_node) else {
                 continue;
             };
             let mut lifecycle = node.lifecycle().clone();
-            lifecycle.request_barrier(must_recompute);
+            lifecycle.request_barrier(*must_recompute);
             patch_lifecycle(self.ctx, &node, lifecycle).await?;
         }
         Ok(())

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::{NodePhase, SouthboundAddress, UpdateStep};
 use ovn_chassis_controller::central::OUTAGE_REPORT_THRESHOLD;
-use ovn_chassis_controller::gateway::gate::Survey;
+use ovn_chassis_controller::gateway::moves::gate::Survey;
 use ovn_chassis_controller::health::DaemonState;
 use ovn_chassis_controller::membership::Membership;
 use ovn_chassis_runtime::k8s::{earliest, pods};

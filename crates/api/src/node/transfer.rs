@@ -46,7 +46,7 @@ pub struct ConnectionTransfer {
     /// Names of the logical routers.
     #[schemars(length(max = MAX_TRANSFER_ROUTERS))]
     pub routers: Vec<String>,
-    /// How long the transfer may take while it makes progress.
+    /// Deadline for the whole transfer, including the time to connect.
     pub timeout_seconds: i32,
 }
 

@@ -12,7 +12,7 @@ use ovn_chassis_api::{HoldReason, MAX_LISTED_PORTS, Role, RoleHold};
 
 use super::guard::{Cause, Verdict, list_hosted};
 use crate::gateway::cloud::AssessedNode;
-use crate::gateway::successors::{FailoverPlan, format_waiting};
+use crate::gateway::plan::successors::{MovePlan, format_waiting};
 
 /// Why a gateway cannot give up its role now.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,7 +28,7 @@ pub enum Hold {
 /// Holds a gateway whose ports cannot move to another one now. `ports` is `None` while they are
 /// unknown, and `busy` are the chassis that cannot take over any.
 pub fn check_evacuation(
-    ports: Option<FailoverPlan>,
+    ports: Option<MovePlan>,
     may_strand_ports: bool,
     busy: &BTreeSet<&SystemId>,
 ) -> Option<Hold> {
@@ -43,7 +43,7 @@ pub fn check_evacuation(
 }
 
 /// Holds a gateway if some of its ports have only `busy` successors.
-pub fn check_successors(ports: &FailoverPlan, busy: &BTreeSet<&SystemId>) -> Option<Hold> {
+pub fn check_successors(ports: &MovePlan, busy: &BTreeSet<&SystemId>) -> Option<Hold> {
     let mut blocked_ports = Vec::new();
     let mut awaited = BTreeSet::new();
     for (port, successors) in &ports.successors {

@@ -10,9 +10,9 @@ use super::observation::ObservedNode;
 use super::phase::GatewayRows;
 use super::row_backoff::RowBackoff;
 use super::state::NodeState;
-use crate::gateway::gate::Clearance;
+use crate::gateway::moves::gate::GateStatus;
 use crate::gateway::parking::hold_down_time;
-use crate::gateway::successors::{FailoverPlan, format_waiting};
+use crate::gateway::plan::successors::{MovePlan, format_waiting};
 use crate::health;
 use crate::identity::holders::AddressConflict;
 
@@ -82,9 +82,9 @@ pub fn explain_phase(observed: &ObservedNode, state: &NodeState) -> PhaseExplana
         GatewayRows::Absent | GatewayRows::BackingOff
     );
 
-    if let Clearance::Blocked(obstacle) = &observed.placement.clearance {
+    if let GateStatus::Blocked(obstacle) = &observed.placement.port_move.gate {
         let message = format!("the gateway ports do not move for now, because {obstacle}");
-        let ports = observed.placement.progress.remaining.clone();
+        let ports = observed.placement.port_move.progress.remaining.clone();
         return PhaseExplanation::new(Reason::MoveBlocked, message).with_ports(ports);
     }
 
@@ -99,7 +99,7 @@ pub fn explain_phase(observed: &ObservedNode, state: &NodeState) -> PhaseExplana
             join(&[&format_undone(observed), retry, &last_error])
         }
         MovingTraffic => {
-            if let Some(plan) = &observed.placement.departure {
+            if let Some(plan) = &observed.placement.port_move.plan {
                 return explain_move(observed, state, reason, plan);
             }
             let unknown = format_list(
@@ -119,7 +119,7 @@ pub fn explain_phase(observed: &ObservedNode, state: &NodeState) -> PhaseExplana
         }
         ClearingFlag => "waiting for the node's agent to remove the gateway flag".into(),
         RemovingRows if are_rows_handled => {
-            let pending = match &observed.placement.departure {
+            let pending = match &observed.placement.port_move.plan {
                 Some(plan) => format_name_list(&plan.bound),
                 None => database_error.to_owned(),
             };
@@ -138,14 +138,14 @@ pub fn explain_phase(observed: &ObservedNode, state: &NodeState) -> PhaseExplana
 /// Formats how many ports have moved, and what the next batch waits for.
 fn format_moved(observed: &ObservedNode, state: &NodeState) -> String {
     let placement = &observed.placement;
-    let awaited = match &placement.clearance {
-        Clearance::Restarts(nodes) => format_list("waiting for the restart of", nodes),
-        Clearance::Busy(nodes, _) => format_list("waiting for idle daemons on", nodes),
-        _ if placement.is_transferring => "transferring connections".to_owned(),
-        _ if let Some(release) = &placement.release => {
+    let awaited = match &placement.port_move.gate {
+        GateStatus::Restarts(nodes) => format_list("waiting for the restart of", nodes),
+        GateStatus::Busy(nodes, _) => format_list("waiting for idle daemons on", nodes),
+        _ if placement.port_move.transfers.is_some() => "transferring connections".to_owned(),
+        _ if let Some(release) = &placement.port_move.release => {
             format_list("waiting for the removal of the flows on", &release.nodes)
         }
-        _ if state.placement.port_move.claims.awaits_northd() => {
+        _ if state.placement.port_move.ports.claims.awaits_northd() => {
             "waiting for ovn-northd".to_owned()
         }
         _ => String::new(),
@@ -155,8 +155,11 @@ fn format_moved(observed: &ObservedNode, state: &NodeState) -> String {
         &state.placement.port_move.gate.ignored_nodes,
     );
 
-    let moved = placement.moved_ports;
-    let total = format_count(moved + placement.progress.remaining.len(), "gateway port");
+    let moved = placement.port_move.moved_ports;
+    let total = format_count(
+        moved + placement.port_move.progress.remaining.len(),
+        "gateway port",
+    );
     let count = match moved {
         0 => String::new(),
         _ => format!("{moved} of {total} moved"),
@@ -183,7 +186,7 @@ fn explain_move(
     observed: &ObservedNode,
     state: &NodeState,
     reason: Reason,
-    plan: &FailoverPlan,
+    plan: &MovePlan,
 ) -> PhaseExplanation {
     let last_error = &format_last_error(state);
     let subject = match reason {
@@ -217,7 +220,7 @@ fn explain_failover(observed: &ObservedNode, state: &NodeState) -> PhaseExplanat
 
     let mut ports = Vec::new();
     let mut details = Vec::from_iter(observed.database_error.clone());
-    if let Some(plan) = &observed.placement.departure {
+    if let Some(plan) = &observed.placement.port_move.plan {
         if !plan.bound.is_empty() {
             let waiting = format_waiting(&plan.bound, &plan.busy);
             let waiting = format!("other chassis have yet to take over {waiting}");
@@ -234,7 +237,7 @@ fn explain_failover(observed: &ObservedNode, state: &NodeState) -> PhaseExplanat
 }
 
 /// Formats the ports that stay on a parked gateway, and the unhealthy gateways that cause this.
-fn format_unmovable(plan: &FailoverPlan) -> String {
+fn format_unmovable(plan: &MovePlan) -> String {
     let stranded = plan.stranded_names();
     let ports = format!(
         "{} that no other gateway can take: {}",
@@ -247,13 +250,13 @@ fn format_unmovable(plan: &FailoverPlan) -> String {
 
 fn explain_parked(observed: &ObservedNode, state: &NodeState) -> PhaseExplanation {
     let database_error = observed.database_error.as_deref().unwrap_or_default();
-    let plan = match &observed.placement.departure {
+    let plan = match &observed.placement.port_move.plan {
         // It has taken ports as a last resort, or a successor has appeared for those that it kept.
         Some(plan) if !plan.bound.is_empty() => {
             return explain_move(observed, state, Reason::Parked, plan);
         }
         Some(plan) => plan,
-        None if database_error.is_empty() => &FailoverPlan::default(),
+        None if database_error.is_empty() => &MovePlan::default(),
         None => {
             let message =
                 format!("cannot determine which gateway ports are still here: {database_error}");

@@ -12,7 +12,7 @@ use serde_json::json;
 use super::observation::ObservedNode;
 use super::report;
 use crate::context::Context;
-use crate::gateway::transfers::Assignment;
+use crate::gateway::moves::transfers::Assignment;
 
 /// Writes `status.lifecycle.transfers` of some nodes.
 pub async fn assign_transfers(ctx: &Context, assignments: &[Assignment]) -> Result<()> {

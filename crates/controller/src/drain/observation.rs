@@ -24,8 +24,8 @@ use crate::context::Context;
 use crate::databases::DatabaseClients;
 use crate::gateway::cached_cloud::{ADDRESSES_UNKNOWN, CachedCloud};
 use crate::gateway::cloud::{AssessedNode, Now};
+use crate::gateway::moves::ports::PortStatus;
 use crate::gateway::placement::{self, Placement, PlacementState};
-use crate::gateway::port_move::PortStatus;
 use crate::health::Assessment;
 use crate::identity::holders::{self, AddressConflict};
 use crate::identity::system_id::{IdentityError, MissingId};
@@ -128,7 +128,7 @@ impl ObservedNode {
         observation.read_objects(Duration::from_secs(ctx.settings.dead_agent_wait_seconds));
         observation.read_placement(&cloud, &assessed, &mut state.placement);
 
-        let progressed_at = state.placement.port_move.claims.progressed_at();
+        let progressed_at = state.placement.port_move.ports.claims.progressed_at();
         state.phase.set_blocked(observation.is_blocked);
         state.phase.record_progress(progressed_at);
         observation
@@ -249,9 +249,13 @@ impl ObservedNode {
         let placement = placement::decide(cloud, node, id, self.facts.is_lost, state, now);
 
         self.facts.add_placement(&placement);
-        self.is_blocked |= placement.is_waiting_for_others();
-        self.database_error = placement.error.clone().or(self.database_error.take());
-        if let Some(delay) = placement.requeue_after {
+        self.is_blocked |= placement.port_move.is_waiting_for_others();
+        self.database_error = placement
+            .port_move
+            .error
+            .clone()
+            .or(self.database_error.take());
+        if let Some(delay) = placement.requeue.delay {
             self.requeue(delay);
         }
         self.placement = placement;

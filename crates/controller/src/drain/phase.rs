@@ -22,8 +22,8 @@
 
 use ovn_chassis_api::{NodePhase as Phase, Role};
 
+use crate::gateway::moves::ports::PortStatus;
 use crate::gateway::placement::Placement;
-use crate::gateway::port_move::PortStatus;
 
 /// The Northbound rows (`Gateway_Chassis`, `HA_Chassis`) that refer to a chassis.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -82,8 +82,8 @@ impl Facts {
     /// Sets the facts that follow from the placement of the node's gateway ports.
     pub fn add_placement(&mut self, placement: &Placement) {
         self.must_park = placement.status.parking.is_some();
-        self.has_priority_changes = placement.transaction().is_some();
-        self.ports = placement.progress.status;
+        self.has_priority_changes = placement.port_move.transaction().is_some();
+        self.ports = placement.port_move.progress.status;
     }
 }
 

@@ -22,7 +22,7 @@ use ovn_chassis_runtime::ops::format_error_chain;
 use super::messages::{self, PhaseExplanation, format_last_error, format_list, join};
 use super::observation::ObservedNode;
 use super::state::NodeState;
-use crate::gateway::successors::FailoverPlan;
+use crate::gateway::plan::successors::MovePlan;
 
 /// The maximum length of an agent's condition when it is quoted in a failure message.
 const MAX_CONDITION_BYTES: usize = 1024;
@@ -179,7 +179,7 @@ pub fn new_transfer_summary(observed: &ObservedNode) -> Option<&TransferSummary>
 }
 
 /// Returns the failover plan if entering `next` leaves ports without a gateway.
-fn stranding_plan(observed: &ObservedNode, next: NodePhase) -> Option<FailoverPlan> {
+fn stranding_plan(observed: &ObservedNode, next: NodePhase) -> Option<MovePlan> {
     let gives_up_ports = match next {
         ClearingFlag => true,
         RemovingRows => observed.phase.is_in_service(),
@@ -190,7 +190,7 @@ fn stranding_plan(observed: &ObservedNode, next: NodePhase) -> Option<FailoverPl
         return None;
     }
 
-    let mut plan = observed.placement.departure.clone()?;
+    let mut plan = observed.placement.port_move.plan.clone()?;
     if observed.facts.is_lost {
         plan.strand_bound_ports();
     }
@@ -274,7 +274,7 @@ pub fn failing(observed: &ObservedNode, state: &NodeState, job: &Job, reason: &s
 
     let cause = if observed.phase == ClearingFlag {
         format_agent_timeout(observed)
-    } else if let Some(plan) = &observed.placement.departure
+    } else if let Some(plan) = &observed.placement.port_move.plan
         && !plan.bound.is_empty()
     {
         lifecycle.ports = plan.bound.iter().take(MAX_LISTED_PORTS).cloned().collect();

@@ -13,7 +13,7 @@ use ovn_chassis_runtime::k8s::nodes::is_annotated;
 
 use super::hold::{Hold, check_evacuation};
 use crate::gateway::cloud::AssessedNode;
-use crate::gateway::successors::FailoverPlan;
+use crate::gateway::plan::successors::MovePlan;
 
 /// A node, and the role that it asks for.
 #[derive(Clone, Debug, Default)]
@@ -75,7 +75,7 @@ pub struct Decision {
 }
 
 /// Returns the possible successors for the gateway ports of a chassis, or `None` if unknown.
-pub type PortLookup<'a> = &'a dyn Fn(&SystemId) -> Option<FailoverPlan>;
+pub type PortLookup<'a> = &'a dyn Fn(&SystemId) -> Option<MovePlan>;
 
 /// Returns one decision per node. Of two gateways that need each other, the earlier one goes first.
 ///
@@ -88,10 +88,7 @@ pub fn plan(nodes: &[Request], last_gateway: LastGateway, lookup: PortLookup<'_>
     for node in nodes {
         let mut hold = None;
         if node.gives_up_gateway_role() {
-            let ports = node
-                .id
-                .as_ref()
-                .map_or(Some(FailoverPlan::default()), lookup);
+            let ports = node.id.as_ref().map_or(Some(MovePlan::default()), lookup);
             let may_strand_ports = last_gateway == LastGateway::Proceed || node.is_forced;
             hold = match node.is_unidentified && !node.is_forced {
                 true => Some(Hold::Unidentified),
@@ -132,9 +129,9 @@ mod tests {
     }
 
     /// `a` and `b` are each other's only successor.
-    fn mutual_successors(id: &SystemId) -> Option<FailoverPlan> {
+    fn mutual_successors(id: &SystemId) -> Option<MovePlan> {
         let other = if id.as_str() == "a" { "b" } else { "a" };
-        let mut ports = FailoverPlan::default();
+        let mut ports = MovePlan::default();
         ports.successors.insert("port".into(), vec![other.into()]);
         Some(ports)
     }
@@ -192,7 +189,7 @@ mod tests {
         assert_eq!(roles, [Role::Chassis, Role::Gateway]);
 
         // Once the first is evacuated, the second has no successor to wait for.
-        let roles = planned_roles(&nodes, &|_| Some(FailoverPlan::default()));
+        let roles = planned_roles(&nodes, &|_| Some(MovePlan::default()));
         assert_eq!(roles, [Role::Chassis, Role::Chassis]);
     }
 }

@@ -14,7 +14,7 @@ use super::phase::Work;
 use super::state::NodeState;
 use crate::context::Context;
 use crate::gateway::cached_cloud::ADDRESSES_UNKNOWN;
-use crate::gateway::transaction::{Direction, Transaction};
+use crate::gateway::moves::transaction::{Direction, Transaction};
 use crate::identity::holders;
 use crate::identity::hostname;
 
@@ -44,7 +44,7 @@ pub async fn run(
 
     let event = match work {
         Work::ChangePriorities => {
-            let Some(transaction) = observed.placement.transaction() else {
+            let Some(transaction) = observed.placement.port_move.transaction() else {
                 return Ok(());
             };
             let is_lowering = transaction.direction == Direction::Away;

@@ -13,8 +13,8 @@ use ovn_chassis_runtime::k8s::ObjectKey;
 use ovn_chassis_runtime::k8s::pods::PodView;
 
 use super::cloud::{AssessedNode, Cloud};
-use super::plans::Source;
-use super::successors::FailoverPlan;
+use super::plan::Source;
+use super::plan::successors::MovePlan;
 use crate::context::Context;
 use crate::databases::DatabaseClients;
 use crate::health::{Evidence, assess};
@@ -90,7 +90,7 @@ impl<'a> CachedCloud<'a> {
     }
 
     /// Returns where a drain would move the ports of a chassis, or `None` if that is unknown.
-    pub fn predict_drain(&self, id: &SystemId) -> Option<FailoverPlan> {
+    pub fn predict_drain(&self, id: &SystemId) -> Option<MovePlan> {
         let node = self.node(id)?;
         Source::new(self, &node, id, self.now).predict_drain().ok()
     }

@@ -1,45 +1,52 @@
-//! Decides where gateway ports go. `docs/architecture.md` has the rules. Everything but
-//! [`cached_cloud`] is pure.
+//! Decides where gateway ports go. Everything but [`cached_cloud`] is pure.
 //!
-//! [`placement::decide`] is the entry point for one node. It asks [`parking`] whether the node may
-//! host ports, [`plans`] and [`successors`] where they can go, [`port_move`] which priority changes
-//! are due, and [`gate`] whether they may be committed now. [`stop`] answers a preStop hook that
-//! waits for the move.
+//! OVN binds a gateway port to the live chassis with the highest priority in the port's
+//! `Gateway_Chassis` or `HA_Chassis` rows. So the controller moves a port by lowering the priority
+//! of its gateway in the Northbound database, and watches the Southbound database for the result. A
+//! *parked* node keeps these rows, and a *drained* one loses them afterwards.
 //!
-//! One move, from the drain's point of view. Each step is one iteration of the node reconciler,
-//! which calls [`placement::decide`], copies the result with `Facts::add_placement`, and asks
-//! `drain::phase::next` what to do:
+//! [`placement::decide`] is the entry point for one node. It reads the world through [`cloud`]:
 //!
-//! | The [`placement::Placement`] has | The phase is | Next step |
+//! | Module | Question |
+//! | --- | --- |
+//! | [`checks`] | Has the node failed, and which of its ports does that cut off? |
+//! | [`parking`] | May it host ports? |
+//! | [`plan`] | If not, which gateway gets each port? |
+//! | [`moves`] | What is the next step of that move, or of the return? |
+//! | [`stop`] | May a preStop hook that waits for the move go on? |
+//!
+//! # A park
+//!
+//! The node reconciler (`node.rs`) repeats this: call [`placement::decide`], store its status if
+//! that has changed, ask `drain::phase::next` for the next action, and take it. Each action is one
+//! write, after which it starts over. It stops when it has to wait for an event or a timeout.
+//!
+//! In the order of time, where 2 to 5 are repeated for each batch:
+//!
+//! | | The [`placement::Placement`] has | Action |
 //! | --- | --- | --- |
-//! | `status.parking`, or the node loses its role | `Active` | Enter `MovingTraffic` |
-//! | `unasked`, the agents that [`gate`] waits for | `MovingTraffic` | Request their [`barrier`] |
-//! | `assignments`, before and after each batch | `MovingTraffic` | Request these [`transfers`] |
-//! | `transaction()`, the next of the [`batches`] | `MovingTraffic` | Lower these priorities |
-//! | `progress.status` `Bound` | `MovingTraffic` | Wait for the [`claims`], or [`undo`] |
-//! | `progress.status` `Vacated` | `MovingTraffic` | Enter `Parked`, or `ClearingFlag` in a drain |
+//! | 1 | `status.parking` | Enter the phase `MovingTraffic` |
+//! | 2 | `barrier_requests` | Ask these agents whether their daemons are idle |
+//! | 3 | `assignments` | Tell these agents to transfer connections |
+//! | 4 | `port_move.transaction()` | Lower the priorities of one batch of ports |
+//! | 5 | ports in transit | Wait until their successors have claimed them |
+//! | 6 | `port_move.transaction()` | Lower the rows in which the node is only a backup |
+//! | 7 | the port status `Settling` | Finish the transfers, and have leftover flows removed |
+//! | 8 | the port status `Vacated` | Enter `Parked`, or `ClearingFlag` in a drain |
 //!
-//! The way back takes the same steps in `Returning`, and ends with `Returned`.
+//! If several are due, a transaction or a new phase goes first, then `assignments`.
+//!
+//! The way back takes the same steps in the phase `Returning`, and ends with the port status
+//! `Returned`. [`unserved`] only reports on ports. `docs/reference/timeouts.md` lists all waits.
 
-pub mod announcements;
 pub mod barrier;
-pub mod batches;
-pub mod bfd;
 pub mod cached_cloud;
-pub mod claims;
+pub mod checks;
 pub mod cloud;
-pub mod gate;
-pub mod networks;
+pub mod moves;
 pub mod parking;
 pub mod placement;
-pub mod plans;
-pub mod port_move;
-pub mod release;
+pub mod plan;
 pub mod stop;
-pub mod successors;
-pub mod transaction;
-pub mod transfers;
-pub mod undo;
 pub mod unserved;
 pub mod wait;
-pub mod witnesses;

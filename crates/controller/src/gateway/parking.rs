@@ -4,18 +4,17 @@
 //! parked until it has forwarded and followed for the hold-down time. That time doubles with each
 //! failure, so that a flapping node does not keep moving the ports.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use ovn_chassis_api::names::PARK_ANNOTATION;
-use ovn_chassis_api::{HoldDown, NodePhase, Parking, ParkingCause};
+use ovn_chassis_api::{HoldDown, Parking, ParkingCause, PlacementStatus};
 use ovn_chassis_runtime::k8s::nodes::{is_annotated, is_cordoned};
 use ovn_chassis_runtime::ops::PolicyTimer;
 
 use super::cloud::AssessedNode;
-use super::successors::{Hosts, Outage};
+use super::wait::{POLL_INTERVAL, Requeue};
 use crate::health::{DaemonState, StopKind};
 
 /// The shortest hold-down time. Unparking a gateway earlier drops more packets.
@@ -24,58 +23,6 @@ const UNPARK_DELAY: PolicyTimer = PolicyTimer::new("UNPARK_DELAY", Duration::fro
 const MAX_DOUBLINGS: i32 = 4;
 /// Each such period without a failure halves the hold-down time.
 const DECAY_PERIOD: Duration = Duration::from_secs(600);
-
-/// Returns the failure for which a node must give up its ports at once, if any.
-///
-/// `lost_networks` is the result of [`super::networks::find_lost`].
-///
-/// `find_displaced` returns the ports that the node lacks although it has the highest priority.
-/// They count only together with evidence from the node, so no other node can have it parked.
-pub fn find_outage(
-    node: &AssessedNode,
-    lost_networks: Option<BTreeSet<String>>,
-    find_displaced: impl FnOnce() -> Hosts,
-) -> Option<Outage> {
-    let health = &node.health;
-    if !node.chassis.fails_over() || !node.chassis_node.is_candidate() || health.is_new {
-        return None;
-    }
-
-    // Unknown neither starts a parking nor ends one.
-    let networks = match lost_networks {
-        Some(networks) => networks,
-        None if node.chassis_node.lifecycle().placement.is_failing() => {
-            health.failed_networks.clone()
-        }
-        None => BTreeSet::new(),
-    };
-
-    let may_have_lost_bfd = !health.forwards.is_yes() || health.ovs != DaemonState::Ready;
-    let may_not_claim = !health.forwards.is_yes() || health.lasting_cause().is_some();
-    // The ports of a return are on their way to it, and the move limits how long that may take.
-    let is_late = health.is_busy && node.chassis_node.phase() == NodePhase::Returning;
-    let is_suspect = (may_have_lost_bfd || may_not_claim) && !is_late;
-    let mut displaced = is_suspect.then(find_displaced).unwrap_or_default();
-    displaced.retain(|_, host| match host {
-        Some(_) => may_have_lost_bfd,
-        None => may_not_claim,
-    });
-
-    // A port may remain bound to a dead node, if OVN has chosen a gateway that does not claim it.
-    let has_moved = displaced.values().any(Option::is_some);
-    let is_total = health.forwards.is_no() || (has_moved && !health.forwards.is_yes());
-    let has_failed = is_total || !displaced.is_empty() || !networks.is_empty();
-    let has_lost_network = health.is_current() && !networks.is_empty();
-    let mut uplinks = networks.clone();
-    uplinks.retain(|network| node.chassis_node.failed_networks().contains(network));
-    has_failed.then(|| Outage {
-        is_total,
-        networks,
-        uplinks,
-        is_certain: health.forwards.is_no() || (has_lost_network && displaced.is_empty()),
-        displaced,
-    })
-}
 
 /// Returns who has asked for the node to be parked, if anybody has.
 pub fn find_request(node: &AssessedNode) -> Option<ParkingCause> {
@@ -101,7 +48,7 @@ pub fn is_fit(node: &AssessedNode) -> bool {
 /// The input of [`decide`] that the node's objects do not hold.
 #[derive(Clone, Copy, Debug)]
 pub struct Findings {
-    /// The result of [`find_outage`].
+    /// The result of [`super::checks::outage::find_outage`].
     pub has_outage: bool,
     /// The node did not claim its ports when they last returned.
     pub has_failed_return: bool,
@@ -148,6 +95,26 @@ pub fn decide(
     };
     let is_over = cause == ParkingCause::HoldDown && parking.has_rested(now);
     ((!is_over).then_some(parking), hold_down)
+}
+
+/// Requests another decision for the times at which [`decide`] may have another result. `status`
+/// has its latest one.
+pub fn schedule(
+    node: &AssessedNode,
+    status: &PlacementStatus,
+    now: Timestamp,
+    requeue: &mut Requeue,
+) {
+    let parking = status.parking.as_ref();
+    let until = parking.and_then(|parking| parking.until.as_ref());
+    let time_left = until.and_then(|until| Duration::try_from(until.0.duration_since(now)).ok());
+    requeue.within(time_left);
+
+    let health = &node.health;
+    let may_fail = status.has_gateway_rows && health.ovs != DaemonState::Ready;
+    if health.is_restarting && (may_fail || parking.is_some()) {
+        requeue.within(POLL_INTERVAL);
+    }
 }
 
 /// A failing liveness probe stops the switch again and again, so each such stop counts as a failure.

@@ -4,24 +4,20 @@
 //! still succeed.
 
 use ovn_chassis_api::lists::truncate_text;
-use ovn_chassis_api::{MAX_STATUS_STRING_LENGTH, NodePhase, PlacementStatus, Role, StopResponse};
+use ovn_chassis_api::{MAX_STATUS_STRING_LENGTH, NodePhase, Role, StopResponse};
 
 use super::cloud::AssessedNode;
-use super::port_move::PortStatus;
-use super::successors::FailoverPlan;
-use super::undo::find_failure;
+use super::moves::decision::Decision;
+use super::moves::gate::GateStatus;
+use super::moves::ports::PortStatus;
+use super::plan::failed_successors::find_failure;
+use super::plan::successors::MovePlan;
 
 /// The state of the move that a hook waits for.
-pub struct Move<'a> {
-    /// The placement that is about to be stored.
-    pub status: &'a PlacementStatus,
-    pub plan: Option<&'a FailoverPlan>,
-    pub ports: PortStatus,
-    pub is_transferring: bool,
-    /// Why no port can move, if that is likely to last.
-    pub obstacle: Option<&'a str>,
-    /// Why the databases cannot be read. That may be over in a moment, as in a Raft election.
-    pub error: Option<&'a str>,
+pub struct Input<'a> {
+    pub has_gateway_rows: bool,
+    pub decision: &'a Decision,
+    pub is_northd_down: bool,
 }
 
 /// What the hook should do.
@@ -34,7 +30,7 @@ enum Advice {
 }
 
 /// Returns the new value of `status.lifecycle.stopResponse`. A stop that was allowed stays allowed.
-pub fn respond(node: &AssessedNode, current: &Move<'_>) -> Option<StopResponse> {
+pub fn respond(node: &AssessedNode, current: &Input<'_>) -> Option<StopResponse> {
     let request = node.chassis_node.stop_request()?;
     let stored = node.chassis_node.stop_response();
     let mut response = stored.cloned().unwrap_or_default();
@@ -58,9 +54,9 @@ pub fn respond(node: &AssessedNode, current: &Move<'_>) -> Option<StopResponse> 
     Some(response)
 }
 
-fn advise(node: &AssessedNode, current: &Move<'_>) -> Advice {
+fn advise(node: &AssessedNode, current: &Input<'_>) -> Advice {
     let chassis_node = &node.chassis_node;
-    if !current.status.has_gateway_rows {
+    if !current.has_gateway_rows {
         return Advice::Stop(None);
     }
     if !node.health.is_current() {
@@ -69,21 +65,26 @@ fn advise(node: &AssessedNode, current: &Move<'_>) -> Advice {
     if let Some(failure) = &chassis_node.lifecycle().failure {
         return Advice::Stop(Some(format!("Job {} has failed", failure.job)));
     }
-    if let Some(error) = current.error {
-        return Advice::Unknown(error.to_owned());
+    // That may be over in a moment, as in a Raft election.
+    if let Some(error) = &current.decision.error {
+        return Advice::Unknown(error.clone());
     }
-    if let Some(obstacle) = current.obstacle {
+    if let GateStatus::Blocked(obstacle) = &current.decision.gate {
+        return Advice::Stop(Some(obstacle.clone()));
+    }
+    if current.is_northd_down {
+        let obstacle = "ovn-northd does not process the new priorities";
         return Advice::Stop(Some(obstacle.to_owned()));
     }
 
     // No new pod will come, so only this agent can still remove the gateway flag.
     let leaves = chassis_node.spec.role == Role::None;
-    match (chassis_node.phase(), current.plan) {
+    match (chassis_node.phase(), &current.decision.plan) {
         (NodePhase::Pending | NodePhase::Active | NodePhase::Returning, _) => {
             Advice::Unknown("the move has not started".to_owned())
         }
         (NodePhase::MovingTraffic | NodePhase::Parked, Some(plan)) => {
-            match advise_on_move(plan, current) {
+            match advise_on_move(node, plan, current.decision) {
                 Advice::Stop(None) if leaves => Advice::Wait,
                 advice => advice,
             }
@@ -93,17 +94,20 @@ fn advise(node: &AssessedNode, current: &Move<'_>) -> Advice {
     }
 }
 
-fn advise_on_move(plan: &FailoverPlan, current: &Move<'_>) -> Advice {
+fn advise_on_move(node: &AssessedNode, plan: &MovePlan, decision: &Decision) -> Advice {
     // A drain keeps waiting for ports without a working successor, but a hook does not.
-    let failures = &current.status.failed_successors;
+    let failures = &decision.failed_successors;
     let successors = plan.bound.iter().flat_map(|port| plan.successors.get(port));
     let mut successors = successors.flatten();
-    let is_moving = match current.ports {
+    let is_moving = match decision.progress.status {
         PortStatus::Bound => successors.any(|id| find_failure(failures, id).is_none()),
         status => status != PortStatus::Vacated,
     };
 
-    if is_moving || current.is_transferring {
+    // The return of another gateway also takes ports from this one, and then their last connections.
+    let has_transfers = !node.chassis_node.lifecycle().transfers.is_empty();
+
+    if is_moving || decision.transfers.is_some() || has_transfers {
         Advice::Wait
     } else if !plan.stranded.is_empty() {
         Advice::Stop(Some(plan.format_stranded()))

@@ -8,10 +8,10 @@ use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::{UnservedPort, UnservedPorts};
 use ovn_chassis_ovn::indexed::NotSynced;
 
-use super::claims::CLAIM_TIMEOUT;
+use super::checks::networks;
+use super::checks::outage::is_cut_off;
 use super::cloud::{AssessedNode, Cloud};
-use super::networks;
-use super::successors::is_cut_off;
+use super::moves::claims::CLAIM_TIMEOUT;
 use crate::debounce::Debounce;
 
 /// The `maxItems` of `status.unservedPorts.ports`.

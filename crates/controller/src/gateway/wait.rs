@@ -1,6 +1,24 @@
-//! Limits for the waits of a move. Pure. The caller passes the current time.
+//! Deadlines and limits for waits. Pure. The caller passes the current time.
 
 use std::time::{Duration, Instant};
+
+/// How often to check for a change that triggers no reconcile, such as the end of a grace period.
+pub const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The same for a state that can last for days.
+pub const SLOW_POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+/// When a decision has to be made again, even if nothing triggers a reconcile.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Requeue {
+    pub delay: Option<Duration>,
+}
+
+impl Requeue {
+    /// Keeps the shortest of all delays.
+    pub fn within(&mut self, delay: impl Into<Option<Duration>>) {
+        self.delay = self.delay.into_iter().chain(delay.into()).min();
+    }
+}
 
 /// Returns the time until `deadline`, or `None` once it has passed.
 pub fn time_until(deadline: Instant, now: Instant) -> Option<Duration> {

@@ -11,7 +11,7 @@ use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::{Change, NodePhase, ParkingCause, UpdateStep};
 use ovn_chassis_controller::drain::hold::check_successors;
 use ovn_chassis_controller::drain::roles::PortLookup;
-use ovn_chassis_controller::gateway::successors::FailoverPlan;
+use ovn_chassis_controller::gateway::plan::successors::MovePlan;
 
 use super::goal::{Goal, PerChange};
 use super::node::{RolloutNode, can_host_ports};
@@ -220,7 +220,7 @@ impl<'a> Budget<'a> {
     }
 
     /// Returns the successors that some of the ports depend on, and that are only parked or cordoned.
-    fn find_parked_successors(&self, ports: Option<&FailoverPlan>) -> BTreeSet<SystemId> {
+    fn find_parked_successors(&self, ports: Option<&MovePlan>) -> BTreeSet<SystemId> {
         let successors = ports.iter().flat_map(|ports| &ports.last_resort);
         let working = successors.filter(|id| self.healthy.contains(id));
         working.cloned().collect()
@@ -228,7 +228,7 @@ impl<'a> Budget<'a> {
 
     /// Two OVNChassis may give slots to each other's successors at the same time. The smaller
     /// system-id goes first.
-    fn yields_to_neighbor(&self, node: &RolloutNode, ports: Option<&FailoverPlan>) -> bool {
+    fn yields_to_neighbor(&self, node: &RolloutNode, ports: Option<&MovePlan>) -> bool {
         let neighbors = self.goal.inputs.neighbors.iter();
         let ids = neighbors
             .filter(|other| other.has_slot)
@@ -237,7 +237,7 @@ impl<'a> Budget<'a> {
         ports.is_some_and(|ports| check_successors(ports, &earlier).is_some())
     }
 
-    fn may_park(&self, node: &RolloutNode, change: Change, ports: Option<&FailoverPlan>) -> bool {
+    fn may_park(&self, node: &RolloutNode, change: Change, ports: Option<&MovePlan>) -> bool {
         // The node may host ports that are about to return, and those would move twice.
         let mut returning = self.returning.iter();
         if returning.any(|id| Some(*id) != node.id.as_ref()) {
@@ -259,10 +259,10 @@ impl<'a> Budget<'a> {
         check_successors(ports, &unavailable).is_none()
     }
 
-    fn gateway_ports(&self, node: &RolloutNode) -> Option<FailoverPlan> {
+    fn gateway_ports(&self, node: &RolloutNode) -> Option<MovePlan> {
         match &node.id {
             Some(id) => (self.lookup)(id),
-            None => Some(FailoverPlan::default()),
+            None => Some(MovePlan::default()),
         }
     }
 }

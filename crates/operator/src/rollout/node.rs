@@ -9,7 +9,7 @@ use ovn_chassis_api::{
     Change, MoveState, NodePhase, OVNChassisNodeSpec, RevisionState, Role, RolloutSlot,
 };
 use ovn_chassis_controller::gateway::cloud::AssessedNode;
-use ovn_chassis_controller::gateway::gate::Survey;
+use ovn_chassis_controller::gateway::moves::gate::Survey;
 use ovn_chassis_controller::gateway::parking;
 use ovn_chassis_controller::health::{DaemonState, is_daemon};
 use ovn_chassis_runtime::k8s::{nodes, pods};

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use kube::ResourceExt;
 use ovn_chassis_api::names::{PARK_ANNOTATION, PARK_FORCED};
 use ovn_chassis_api::{NodePhase, ParkingCause, Role};
-use ovn_chassis_controller::gateway::transaction::Transaction;
+use ovn_chassis_controller::gateway::moves::transaction::Transaction;
 use ovn_chassis_ovn::northbound::priority::MIN_PRIORITY;
 
 use super::database::NETWORK;

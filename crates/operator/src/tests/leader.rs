@@ -9,9 +9,9 @@ use ovn_chassis_controller::drain::phase::{self, Facts, GatewayRows, Next, Work}
 use ovn_chassis_controller::drain::roles;
 use ovn_chassis_controller::fixtures::time;
 use ovn_chassis_controller::gateway::cloud::{AssessedNode, Cloud, Now};
-use ovn_chassis_controller::gateway::gate::Survey;
+use ovn_chassis_controller::gateway::moves::gate::Survey;
 use ovn_chassis_controller::gateway::placement::{self, PlacementState};
-use ovn_chassis_controller::gateway::plans::Source;
+use ovn_chassis_controller::gateway::plan::Source;
 use ovn_chassis_controller::health::{Evidence, assess};
 use ovn_chassis_controller::status::tunnels;
 use ovn_chassis_ovn::indexed::NotSynced;
@@ -284,7 +284,7 @@ impl Leader {
 
         let state = &mut self.nodes[index];
         let placement = placement::decide(&cloud, &node, &id, false, &mut state.placement, now);
-        let delay = placement.requeue_after.map(|delay| delay.as_secs() as i64);
+        let delay = placement.requeue.delay.map(|delay| delay.as_secs() as i64);
         state.requeue_at = delay.map(|delay| world.second + delay.max(1));
         state.heartbeat = chassis_node.heartbeat();
 
@@ -337,7 +337,7 @@ impl Leader {
                 state.is_confirmed = false;
             }
             Next::Do(Work::ChangePriorities) => {
-                let transaction = placement.transaction().unwrap();
+                let transaction = placement.port_move.transaction().unwrap();
                 monitor.commit(world, index, transaction)?;
                 port_move.record_commit(transaction, now.monotonic);
             }
@@ -353,8 +353,8 @@ impl Leader {
                 }
             }
             Next::Wait(_) => {
-                for (id, must_recompute) in placement.barrier_requests() {
-                    lifecycle(world, index_of(id)).request_barrier(must_recompute);
+                for (id, must_recompute) in &placement.barrier_requests {
+                    lifecycle(world, index_of(id)).request_barrier(*must_recompute);
                 }
             }
         }

@@ -1,12 +1,12 @@
 use std::sync::Arc;
 
-use ovn_chassis_api::PlacementStatus;
 use rstest::rstest;
 use serde_json::{from_value, json};
 
 use super::*;
 use crate::fixtures::chassis;
 use crate::fixtures::{evidence, node, time};
+use crate::gateway::checks::outage::{Hosts, find_outage};
 use crate::health::assess;
 
 const NO_TUNNELS: &str = "TunnelsReady False BFDSessionsDown";

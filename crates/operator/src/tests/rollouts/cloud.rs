@@ -10,7 +10,7 @@ use ovn_chassis_api::names::{RETRY_REVISION_ANNOTATION, TEMPLATE_HASH_ANNOTATION
 use ovn_chassis_api::reason::RolloutReason;
 use ovn_chassis_api::{Change, NodePhase, OVNChassis, RolloutStatus};
 use ovn_chassis_controller::fixtures::{chassis, time};
-use ovn_chassis_controller::gateway::successors::FailoverPlan;
+use ovn_chassis_controller::gateway::plan::successors::MovePlan;
 use serde_json::{from_value, json};
 
 use super::machine::{Effect, Effects, Fault, INITIAL, Machine, settings_named};
@@ -49,7 +49,7 @@ pub struct Cloud {
     /// The controller dies after each write to a pod, and its successor takes a tick to start.
     pub controller_crashes: bool,
     /// What would become of the ports of each gateway. `None` while the databases are unreadable.
-    pub ports: fn(&SystemId) -> Option<FailoverPlan>,
+    pub ports: fn(&SystemId) -> Option<MovePlan>,
     pub neighbors: Vec<Neighbor>,
     pub condition: Outcome<RolloutReason>,
     /// The nodes that a revision has harmed while they worked, by its name.
@@ -77,7 +77,7 @@ impl Cloud {
             settings: INITIAL.to_owned(),
             southbound_since: Some(0),
             controller_crashes: false,
-            ports: |_| Some(FailoverPlan::default()),
+            ports: |_| Some(MovePlan::default()),
             neighbors: Vec::new(),
             condition: Ok((RolloutReason::RolloutComplete, String::new())),
             victims: BTreeMap::new(),

@@ -16,7 +16,7 @@ use ovn_chassis_api::{
 };
 use ovn_chassis_controller::fixtures::{evidence, node, time};
 use ovn_chassis_controller::gateway::cloud::AssessedNode;
-use ovn_chassis_controller::gateway::gate::Survey;
+use ovn_chassis_controller::gateway::moves::gate::Survey;
 use ovn_chassis_controller::gateway::parking::{self, Findings};
 use ovn_chassis_controller::health::{Evidence, assess};
 use ovn_chassis_runtime::k8s::pods::{PodView, Unready};

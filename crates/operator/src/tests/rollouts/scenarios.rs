@@ -8,7 +8,7 @@ use ovn_chassis_api::UpdateStep;
 use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::names::{FORCE_REVISION_ANNOTATION, RETRY_REVISION_ANNOTATION};
 use ovn_chassis_api::reason::RolloutReason::{self, *};
-use ovn_chassis_controller::gateway::successors::FailoverPlan;
+use ovn_chassis_controller::gateway::plan::successors::MovePlan;
 use rstest::rstest;
 use serde_json::json;
 
@@ -425,14 +425,14 @@ fn lost_status_adopts_the_settings_of_most_nodes() {
     cloud.assert_ends(RolloutComplete, &[]);
 }
 
-fn port_with_successor(id: &str) -> Option<FailoverPlan> {
-    let mut ports = FailoverPlan::default();
+fn port_with_successor(id: &str) -> Option<MovePlan> {
+    let mut ports = MovePlan::default();
     ports.successors.insert("port".into(), vec![id.into()]);
     Some(ports)
 }
 
-fn stranded_port() -> Option<FailoverPlan> {
-    let mut ports = FailoverPlan::default();
+fn stranded_port() -> Option<MovePlan> {
+    let mut ports = MovePlan::default();
     ports.stranded.insert("cause".into(), vec!["port".into()]);
     Some(ports)
 }
@@ -442,7 +442,7 @@ fn stranded_port() -> Option<FailoverPlan> {
 #[case::without_successor(|_: &_| stranded_port(), 1)]
 #[case::ports_unknown(|_: &_| None, 1)]
 fn first_node_is_a_gateway_that_can_be_parked(
-    #[case] ports: fn(&SystemId) -> Option<FailoverPlan>,
+    #[case] ports: fn(&SystemId) -> Option<MovePlan>,
     #[case] expected: usize,
 ) {
     let mut cloud = Cloud::new(2, 1, json!({}));
@@ -456,7 +456,7 @@ fn first_node_is_a_gateway_that_can_be_parked(
 #[case::smaller_id(|_: &_| port_with_successor("a"), "a", false)]
 #[case::larger_id(|_: &_| port_with_successor("z"), "z", true)]
 fn successor_in_another_chassis_counts(
-    #[case] ports: fn(&SystemId) -> Option<FailoverPlan>,
+    #[case] ports: fn(&SystemId) -> Option<MovePlan>,
     #[case] id: &str,
     #[case] goes_first: bool,
 ) {

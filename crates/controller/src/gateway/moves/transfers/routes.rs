@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_ovn::northbound::Candidate;
 
+use crate::gateway::checks::outage::Hosts;
 use crate::gateway::cloud::Cloud;
-use crate::gateway::successors::Hosts;
-use crate::gateway::transaction::Transaction;
+use crate::gateway::moves::transaction::Transaction;
 
 /// An old gateway and a new one.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

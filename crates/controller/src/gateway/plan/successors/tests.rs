@@ -36,30 +36,30 @@ fn peer(id: &SystemId) -> Peer {
 
 /// Plans the failover of `gw1`. Each entry of `ports` lists the candidates of one port with their
 /// priorities. The ports are named `lrp-0`, `lrp-1` and so on.
-pub fn plan_for(ports: &[&str], bound: &[&str], is_parking: bool) -> FailoverPlan {
-    let cause = FailoverCause {
+pub fn plan_for(ports: &[&str], bound: &[&str], is_parking: bool) -> MovePlan {
+    let cause = MoveCause {
         is_parking,
-        ..FailoverCause::default()
+        ..MoveCause::default()
     };
     plan_with(&view(ports), bound, &cause)
 }
 
 /// Like [`plan_for`], for a gateway that has lost its uplink to `network`.
-pub fn plan_after_loss(network: &str, ports: &[&str], bound: &[&str]) -> FailoverPlan {
-    let cause = FailoverCause {
+pub fn plan_after_loss(network: &str, ports: &[&str], bound: &[&str]) -> MovePlan {
+    let cause = MoveCause {
         is_parking: true,
         outage: Some(Outage {
             networks: [network.to_owned()].into(),
             is_certain: true,
             ..Outage::default()
         }),
-        ..FailoverCause::default()
+        ..MoveCause::default()
     };
     plan_with(&view(ports), bound, &cause)
 }
 
 /// Plans a failover to peers whose state follows from their names.
-pub fn plan_with(northbound: &GatewayView, bound: &[&str], cause: &FailoverCause) -> FailoverPlan {
+pub fn plan_with(northbound: &GatewayView, bound: &[&str], cause: &MoveCause) -> MovePlan {
     let peers = northbound
         .other_chassis()
         .into_iter()
@@ -68,11 +68,11 @@ pub fn plan_with(northbound: &GatewayView, bound: &[&str], cause: &FailoverCause
     let network = "physnet1".to_owned();
     let bound = bound.iter().map(ToString::to_string).collect();
 
-    plan_failover(northbound, |_| Some(&network), &bound, &peers, cause)
+    plan_move(northbound, |_| Some(&network), &bound, &peers, cause)
 }
 
 /// Summarizes a plan in one line.
-fn summarize(plan: &FailoverPlan) -> String {
+fn summarize(plan: &MovePlan) -> String {
     let mut parts = Vec::new();
     if !plan.stranded.is_empty() {
         parts.push(plan.format_stranded());
@@ -182,9 +182,9 @@ fn parking_skips_cordoned_peers() {
 
 #[test]
 fn lost_node_strands_bound_ports() {
-    let mut plan = FailoverPlan {
+    let mut plan = MovePlan {
         bound: vec!["a".to_owned()],
-        ..FailoverPlan::default()
+        ..MovePlan::default()
     };
     plan.strand_bound_ports();
 
@@ -222,7 +222,7 @@ fn port_stays_with_a_successor_that_computes_its_flows() {
     let lowering = plan_lowering(&northbound, |_, _| Some(true), |_| true);
     apply(&mut northbound, &lowering);
 
-    let plan = plan_with(&northbound, &["lrp-0"], &FailoverCause::default());
+    let plan = plan_with(&northbound, &["lrp-0"], &MoveCause::default());
     assert_eq!(plan.lowering, []);
     assert!(plan.in_transit.contains("lrp-0"));
     // It is the one to blame if the port is not claimed in time.
@@ -231,13 +231,13 @@ fn port_stays_with_a_successor_that_computes_its_flows() {
 
 #[test]
 fn displaced_port_stays_where_it_is() {
-    let cause = FailoverCause {
+    let cause = MoveCause {
         is_parking: true,
         outage: Some(Outage {
             displaced: [("lrp-0".to_owned(), Some("restarting".into()))].into(),
             ..Outage::default()
         }),
-        ..FailoverCause::default()
+        ..MoveCause::default()
     };
     let plan = plan_with(&view(&["gw1 3, restarting 2, gw2 1"]), &[], &cause);
     assert_eq!(summarize(&plan), "lowered; fails back");
@@ -254,12 +254,12 @@ fn only_ports_that_are_cut_off_are_urgent(#[case] failed: &str, #[case] urgent: 
 #[test]
 fn unknown_network_avoids_any_failed_uplink() {
     let peers = [("lost2".into(), peer(&"lost2".into()))].into();
-    let plan = plan_failover(
+    let plan = plan_move(
         &view(&["gw1 2, lost2 1"]),
         |_| None,
         &BTreeSet::new(),
         &peers,
-        &FailoverCause::default(),
+        &MoveCause::default(),
     );
     assert_eq!(plan.stranded_names(), ["lrp-0"]);
 }
@@ -278,9 +278,9 @@ fn undoes_move_without_successor(
     let lowering = plan_lowering(&northbound, |_, _| Some(true), |_| true);
     apply(&mut northbound, &lowering);
 
-    let cause = FailoverCause {
+    let cause = MoveCause {
         may_undo,
-        ..FailoverCause::default()
+        ..MoveCause::default()
     };
     let plan = plan_with(&northbound, bound, &cause);
     assert_eq!(plan.undo.len(), steps);

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::{Announcement, MAX_ANNOUNCEMENTS, NodePhase};
 
-use super::cloud::{AssessedNode, Cloud};
-use super::wait::time_until;
+use crate::gateway::cloud::{AssessedNode, Cloud};
+use crate::gateway::wait::{Requeue, time_until};
 
 /// How long an address stays listed. By then, OVN has announced it too.
 const LIFETIME: Duration = Duration::from_secs(2);
@@ -34,6 +34,7 @@ impl Arrivals {
         node: &AssessedNode,
         id: &SystemId,
         now: Instant,
+        requeue: &mut Requeue,
     ) -> Vec<Announcement> {
         let hosted = cloud.southbound(|index| &index.ports_on(id) - index.installing_ports());
         let Ok(hosted) = hosted else {
@@ -50,12 +51,10 @@ impl Arrivals {
         self.recent
             .retain(|port, expiry| now < *expiry && hosted.contains(port));
         self.hosted = Some(hosted);
-        self.list_announcements(cloud).unwrap_or_default()
-    }
 
-    /// Returns the time until an announcement expires, if there is one.
-    pub fn time_to_expiry(&self, now: Instant) -> Option<Duration> {
-        time_until(*self.recent.values().max()?, now)
+        let last_expiry = self.recent.values().max();
+        requeue.within(last_expiry.and_then(|expiry| time_until(*expiry, now)));
+        self.list_announcements(cloud).unwrap_or_default()
     }
 
     /// The agent skips the segments of a routed network that its node is not connected to.

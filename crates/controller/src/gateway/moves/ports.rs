@@ -11,23 +11,17 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use ovn_chassis_api::{NodePhase, Role};
 use ovn_chassis_ovn::northbound::Step;
 
 use super::batches;
 use super::claims::{Bindings, ClaimStatus, Claims};
-use super::gate::Gate;
-use super::successors::{FailoverPlan, ReturnPlan};
 use super::transaction::{Direction, Transaction};
-use super::wait::time_until;
+use crate::gateway::plan::successors::{MovePlan, ReturnPlan};
+use crate::gateway::wait::{POLL_INTERVAL, Requeue, SLOW_POLL_INTERVAL, time_until};
 
 /// How long the Southbound database must show that all ports have left. A binding flaps in about a
 /// third of all moves.
 const VACATED_SETTLE_PERIOD: Duration = Duration::from_secs(1);
-/// How often to check for a successor while ports are waiting for one.
-const SUCCESSOR_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How often to check for a successor while a parked node hosts ports that no chassis could take.
-const STRANDED_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How far the gateway ports have moved off a node, or back. Ports that no other chassis can take
 /// are ignored.
@@ -36,13 +30,13 @@ pub enum PortStatus {
     /// The databases cannot be read, or the ports are not tracked in this phase.
     #[default]
     Unknown,
-    /// At least one port is still bound to the node.
+    /// At least one port has not reached a successor.
     Bound,
     /// No port is bound to the node, but one would fail back because of the node's priority.
     WouldFailBack,
     /// The last port left so recently that its binding may still flap.
     Settling,
-    /// No port is bound to the node, and none is expected to return.
+    /// All ports have left and none is expected to return, or the rest no longer has to leave.
     Vacated,
     /// Priorities remain to be restored, or ports to arrive.
     Returning,
@@ -50,41 +44,11 @@ pub enum PortStatus {
     Returned,
 }
 
-/// What to do with a [`PortMove`] in the node's current phase.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Tracking {
-    /// The ports have to move: call [`PortMove::update_departure`] or [`PortMove::update_return`].
-    Update(Direction),
-    /// The ports need not move now, but a drain may follow: call [`PortMove::suspend`].
-    Suspend,
-    /// No move is in progress: call [`PortMove::reset`].
-    Reset,
-}
-
-impl Tracking {
-    /// Selects the tracking for a node from its phase, its role, whether it must be parked, and
-    /// whether that is only for a handover.
-    pub fn for_node(phase: NodePhase, role: Role, must_park: bool, in_handover: bool) -> Self {
-        use NodePhase::*;
-
-        match phase {
-            MovingTraffic | RemovingRows => Self::Update(Direction::Away),
-            Pending | Active if role == Role::None => Self::Update(Direction::Away),
-            Parked if must_park && !in_handover => Self::Update(Direction::Away),
-            Parked => Self::Suspend,
-            Returning => Self::Update(Direction::Back),
-            Pending | Active | ClearingFlag | Evacuated | Stopping | Deregistering | Gone => {
-                Self::Reset
-            }
-        }
-    }
-}
-
-/// The input of [`PortMove::update_departure`].
+/// The input of [`PortTracker::update_move`].
 #[derive(Clone, Copy, Debug)]
-pub struct Departure<'a> {
+pub struct Leaving<'a> {
     /// The ports as both databases show them now.
-    pub plan: &'a FailoverPlan,
+    pub plan: &'a MovePlan,
     /// The node keeps its rows, so it is being parked rather than drained.
     pub keeps_rows: bool,
     /// The gateway priority of the chassis is known to be lowered.
@@ -105,9 +69,8 @@ pub struct Progress {
     /// The ports in transit, while they are [`ClaimStatus::Late`].
     pub late: Vec<String>,
     /// The ports that were not claimed in time.
-    pub unclaimed: Vec<String>,
-    /// When the result may change without an event that triggers a reconcile.
-    pub requeue_after: Option<Duration>,
+    pub overdue: Vec<String>,
+    pub requeue: Requeue,
 }
 
 impl Progress {
@@ -120,39 +83,34 @@ impl Progress {
     pub fn is_settled(&self) -> bool {
         let urgent = self.transaction.iter().filter(|t| !t.is_batch());
         let is_redirecting = urgent.flat_map(Transaction::ports).next().is_some();
-        !self.is_in_transit && self.unclaimed.is_empty() && !is_redirecting
+        !self.is_in_transit && self.overdue.is_empty() && !is_redirecting
     }
 
     /// Stops waiting for some of the `late` ports.
-    pub fn add_unclaimed(&mut self, ports: Vec<String>) {
-        self.unclaimed.extend(ports);
-        self.is_in_transit = self.unclaimed.len() < self.late.len();
-    }
-
-    fn requeue(&mut self, delay: Option<Duration>) {
-        self.requeue_after = self.requeue_after.into_iter().chain(delay).min();
+    pub fn add_overdue(&mut self, ports: Vec<String>) {
+        self.overdue.extend(ports);
+        self.is_in_transit = self.overdue.len() < self.late.len();
     }
 }
 
-/// The state of the move of one node's gateway ports.
+/// Which ports take part in a move, and which of them are on their way.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PortMove {
+pub struct PortTracker {
     direction: Direction,
     ports: BTreeSet<String>,
-    /// See [`super::plans::read_primary_ports`]. They count for the size of the batches.
+    /// See [`crate::gateway::plan::read_primary_ports`]. They count for the size of the batches.
     pub primary_ports: BTreeSet<String>,
-    /// The latest transaction was a batch, so the next batch has the full size.
-    has_first_batch: bool,
+    /// Otherwise the next batch has a single port again, as after an undo or a failover.
+    last_commit_was_batch: bool,
     pub claims: Claims,
-    pub gate: Gate,
     /// Since when no port that has to move away has been bound to the node.
     vacated_since: Option<Instant>,
 }
 
-impl PortMove {
+impl PortTracker {
     /// Returns the ports that have been bound to the node since they began to move away, or those
     /// that were sent back since the return began.
-    pub fn ports(&self) -> &BTreeSet<String> {
+    pub fn names(&self) -> &BTreeSet<String> {
         &self.ports
     }
 
@@ -164,10 +122,9 @@ impl PortMove {
         self.end();
     }
 
-    /// Ends the move. Ports that find a successor later start a new one, with new limits.
+    /// Ends the move. Ports that find a successor later start a new one.
     pub fn end(&mut self) {
-        self.has_first_batch = false;
-        self.gate = Gate::default();
+        self.last_commit_was_batch = false;
     }
 
     /// Discards the move.
@@ -175,25 +132,28 @@ impl PortMove {
         *self = Self::default();
     }
 
-    /// Discards the move unless it goes in this direction.
-    pub fn set_direction(&mut self, direction: Direction) {
-        if self.direction != direction {
+    /// Discards the move unless it goes in this direction. Returns whether it did.
+    pub fn set_direction(&mut self, direction: Direction) -> bool {
+        let is_reversed = self.direction != direction;
+        if is_reversed {
             self.reset();
             self.direction = direction;
         }
+        is_reversed
     }
 
     /// Records the current location of the ports that move away.
-    pub fn update_departure(
+    pub fn update_move(
         &mut self,
-        input: Departure<'_>,
+        input: Leaving<'_>,
         bindings: &Bindings,
         now: Instant,
     ) -> Progress {
         let plan = input.plan;
         self.ports.extend(plan.bound.iter().cloned());
 
-        // A drain deletes the rows anyway, and a standby keeps its priority if it can.
+        // Rows that move no port are lowered only in a park, because a drain deletes them anyway. A
+        // node that is only a backup gateway stays untouched, unless a port would fail back to it.
         let lowers_all_rows = input.keeps_rows && (input.is_lowered || plan.would_fail_back);
         let steps = plan.lowering.iter();
         let steps = steps.filter(|step| lowers_all_rows || !step.ports.is_empty());
@@ -219,13 +179,13 @@ impl PortMove {
             PortStatus::Vacated
         };
         progress.remaining.clone_from(&plan.bound);
-        progress.requeue(settles_in);
-        progress.requeue(poll_interval(input));
+        progress.requeue.within(settles_in);
+        progress.requeue.within(poll_interval(input));
         progress
     }
 
     /// Returns how much longer the last port that has left may still flap back.
-    fn update_settling(&mut self, input: Departure<'_>, now: Instant) -> Option<Duration> {
+    fn update_settling(&mut self, input: Leaving<'_>, now: Instant) -> Option<Duration> {
         if !input.plan.bound.is_empty() {
             self.vacated_since = None;
             return None;
@@ -276,20 +236,17 @@ impl PortMove {
 
         let status = self.claims.update(in_transit, bindings, now);
         let is_ready = status == ClaimStatus::Complete;
-        if !is_ready {
-            self.gate.barrier.invalidate();
-        }
         match status {
             ClaimStatus::Pending(delay) => {
                 progress.is_in_transit = true;
-                progress.requeue_after = Some(delay);
+                progress.requeue.within(delay);
             }
             ClaimStatus::Late(delay) => {
                 progress.is_in_transit = true;
-                progress.requeue_after = Some(delay);
+                progress.requeue.within(delay);
                 progress.late = in_transit.iter().cloned().collect();
             }
-            ClaimStatus::Failed => progress.unclaimed = in_transit.iter().cloned().collect(),
+            ClaimStatus::Failed => progress.overdue = in_transit.iter().cloned().collect(),
             ClaimStatus::Complete if progress.transaction.is_some() => {}
             ClaimStatus::Complete if moving.clone().next().is_none() => {
                 progress.transaction = Transaction::at_once(direction, steps);
@@ -307,7 +264,7 @@ impl PortMove {
     }
 
     fn batch_size<'a>(&self, remaining: impl Iterator<Item = &'a Step>) -> usize {
-        if !self.has_first_batch {
+        if !self.last_commit_was_batch {
             return batches::FIRST_SIZE;
         }
         let mut all = BTreeSet::from_iter(self.ports.union(&self.primary_ports));
@@ -319,10 +276,9 @@ impl PortMove {
 
     /// Records that a transaction was committed.
     pub fn record_commit(&mut self, transaction: &Transaction, now: Instant) {
-        self.gate.barrier.invalidate();
         let ports: BTreeSet<_> = transaction.ports().cloned().collect();
         self.ports.extend(ports.iter().cloned());
-        self.has_first_batch = transaction.is_batch;
+        self.last_commit_was_batch = transaction.is_batch;
         if transaction.is_batch {
             self.claims.restart(ports, now);
         } else {
@@ -335,12 +291,12 @@ impl PortMove {
 }
 
 /// Polling is needed because another chassis can also become available when a grace period ends.
-fn poll_interval(input: Departure<'_>) -> Option<Duration> {
+fn poll_interval(input: Leaving<'_>) -> Option<Duration> {
     let plan = input.plan;
     if !plan.bound.is_empty() && plan.lowering.is_empty() {
-        Some(SUCCESSOR_POLL_INTERVAL)
+        Some(POLL_INTERVAL)
     } else if input.keeps_rows && !plan.stranded.is_empty() {
-        Some(STRANDED_POLL_INTERVAL)
+        Some(SLOW_POLL_INTERVAL)
     } else {
         None
     }

@@ -1,39 +1,35 @@
-//! Reads the inputs of [`super::successors`] from the nodes and the databases. Pure.
+//! Plans where the gateway ports of a chassis go. Pure.
+//!
+//! [`Source`] reads the nodes and the databases. It rates each other gateway with [`peers`] and
+//! [`failed_successors`], and lets [`successors`] choose among them for each port. A plan is made
+//! anew for each decision, so it covers only what is left to do.
+
+pub mod failed_successors;
+pub mod peers;
+pub mod successors;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k8s_openapi::jiff::Timestamp;
-use ovn_chassis_api::conditions::node::UPLINKS_READY;
-use ovn_chassis_api::conditions::reported_age;
 use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::lists::{MAX_QUOTE_BYTES, format_name_list, truncate_text};
-use ovn_chassis_api::names::PARK_ANNOTATION;
-use ovn_chassis_api::{
-    FailedSuccessor, GatewayPorts, MoveState, NodePhase, ParkingCause, ProbeFailure, Role,
-    UpdateStep,
-};
+use ovn_chassis_api::{FailedSuccessor, GatewayPorts, NodePhase, ProbeFailure};
 use ovn_chassis_ovn::indexed::NotSynced;
 use ovn_chassis_ovn::northbound::GatewayView;
-use ovn_chassis_runtime::k8s::nodes::{is_annotated, is_cordoned};
 
-use super::claims::Bindings;
+use self::peers::{Availability, Peer, adjust_for_stop, availability, is_resting};
+use self::successors::{MoveCause, MovePlan, ReturnPlan, outranks, plan_move, plan_return};
+use super::checks::networks;
+use super::checks::outage::{Hosts, Outage, find_outage};
 use super::cloud::{AssessedNode, Cloud};
-use super::networks;
-use super::parking;
-use super::successors::{
-    Availability, FailoverCause, FailoverPlan, Hosts, Outage, Peer, ReturnPlan, outranks,
-    plan_failover, plan_return,
-};
-use super::undo;
-use crate::health::RESTART_GRACE_PERIOD;
 
 /// The maximum number of port names in `status.lifecycle.gatewayPorts`, across all entries.
 const MAX_PORT_NAMES: usize = 1000;
 /// The maximum number of entries in `status.lifecycle.gatewayPorts`.
 const MAX_SUCCESSORS: usize = 64;
 
-/// Why the failover of a chassis' gateway ports cannot be planned yet.
+/// Why the move of a chassis' gateway ports cannot be planned yet.
 #[derive(Debug, thiserror::Error)]
 pub enum PlanError {
     #[error(transparent)]
@@ -47,7 +43,7 @@ pub struct Source<'a, C> {
     cloud: &'a C,
     id: &'a SystemId,
     now: Timestamp,
-    /// See [`parking::find_outage`].
+    /// See [`find_outage`].
     pub outage: Option<Outage>,
     /// The entries of `status.lifecycle.failedSuccessors` that still apply.
     pub failures: Vec<FailedSuccessor>,
@@ -83,8 +79,8 @@ impl<'a, C: Cloud> Source<'a, C> {
             cloud,
             id,
             now,
-            outage: parking::find_outage(node, lost_networks, || read_displaced(cloud, id)),
-            failures: undo::current_failures(cloud, node),
+            outage: find_outage(node, lost_networks, || read_displaced(cloud, id)),
+            failures: failed_successors::current_failures(cloud, node),
             probe_failures,
             keeps_rows: chassis_node.keeps_rows(),
             is_stopping: node.health.stop.is_some(),
@@ -96,7 +92,7 @@ impl<'a, C: Cloud> Source<'a, C> {
 
     /// Whether the ports did not arrive when they last returned to this chassis.
     pub fn has_failed_return(&self) -> bool {
-        undo::find_failure(&self.failures, self.id).is_some()
+        failed_successors::find_failure(&self.failures, self.id).is_some()
     }
 
     /// Plans what a drain of the chassis would do.
@@ -104,7 +100,7 @@ impl<'a, C: Cloud> Source<'a, C> {
     /// # Errors
     ///
     /// Fails while the data that the plan needs has not been read from the databases.
-    pub fn predict_drain(&self) -> Result<FailoverPlan, PlanError> {
+    pub fn predict_drain(&self) -> Result<MovePlan, PlanError> {
         self.plan(&BTreeSet::new(), false)
     }
 
@@ -114,11 +110,11 @@ impl<'a, C: Cloud> Source<'a, C> {
     /// # Errors
     ///
     /// See [`Self::predict_drain`].
-    pub fn plan_departure(&self, moving: &BTreeSet<String>) -> Result<FailoverPlan, PlanError> {
+    pub fn plan_remaining(&self, moving: &BTreeSet<String>) -> Result<MovePlan, PlanError> {
         self.plan(moving, self.keeps_rows)
     }
 
-    fn plan(&self, moving: &BTreeSet<String>, is_parking: bool) -> Result<FailoverPlan, PlanError> {
+    fn plan(&self, moving: &BTreeSet<String>, is_parking: bool) -> Result<MovePlan, PlanError> {
         let cloud = self.cloud;
         let bound = self.read_bound_ports(moving);
         // Another client may have removed the gateway row of a port that is still bound to the
@@ -135,15 +131,12 @@ impl<'a, C: Cloud> Source<'a, C> {
         };
 
         let peers = self.read_peers(&view, is_parking);
-        let cause = FailoverCause {
+        let cause = MoveCause {
             is_parking,
             is_stopping: self.is_stopping,
             may_undo: self.keeps_rows && self.outage.is_none() && self.forwards,
             outage: self.outage.clone(),
-            unclaimed: match self.has_failed_return() {
-                true => &bound & &read_bindings(cloud, self.id).unbound,
-                false => BTreeSet::new(),
-            },
+            not_returned: self.find_not_returned(&bound),
         };
 
         let own_networks = read_networks(cloud, self.id).unwrap_or_default();
@@ -153,7 +146,19 @@ impl<'a, C: Cloud> Source<'a, C> {
             Arc::default()
         };
         let network_of = |port: &_| networks.get(port, &own_networks);
-        Ok(plan_failover(&view, network_of, &bound, &peers, &cause))
+        Ok(plan_move(&view, network_of, &bound, &peers, &cause))
+    }
+
+    /// Returns those `ports` that are bound nowhere because their return has failed.
+    fn find_not_returned(&self, ports: &BTreeSet<String>) -> BTreeSet<String> {
+        if !self.has_failed_return() {
+            return BTreeSet::new();
+        }
+        let unbound = self.cloud.southbound(|index| {
+            let unbound = ports.iter().filter(|port| index.is_unbound(port));
+            unbound.cloned().collect()
+        });
+        unbound.unwrap_or_default()
     }
 
     /// Returns the ports that are bound to the chassis, or have left it and are bound nowhere.
@@ -295,95 +300,11 @@ pub struct HostedPorts {
     pub is_provisional: bool,
 }
 
-/// Returns whether a node can take gateway ports now. With `must_yield`, it has to take them even
-/// while it is moving its own.
-fn availability(
-    node: &AssessedNode,
-    has_lost_network: bool,
-    must_yield: bool,
-    now: Timestamp,
-) -> Availability {
-    let health = &node.health;
-    if health.is_restarting && !health.forwards.is_no() {
-        return Availability::Restarting;
-    }
-    if !health.works() && !health.is_new {
-        // The last report of a silent node may still be true.
-        let had_fault =
-            !health.is_current() && health.faults.iter().any(|f| f.type_ != UPLINKS_READY);
-        if had_fault || health.forwards.is_no() || health.follows.is_no() {
-            return Availability::Unhealthy;
-        }
-        return Availability::Unknown;
-    }
-
-    if health.stop.is_some() {
-        return Availability::Restarting;
-    }
-
-    let spec = &node.chassis_node.spec;
-    let placement = &node.chassis_node.lifecycle().placement;
-    let is_losing_role = spec.gateway && spec.role < Role::Gateway;
-    // A slot can be kept for a whole outage, so ports do not wait for one that is overdue.
-    let is_updating = spec.rollout_slot.as_ref().and_then(|slot| match slot.step {
-        UpdateStep::Staging => None,
-        UpdateStep::Parking => Some(true),
-        UpdateStep::ReplacingOVS | UpdateStep::ReplacingController | UpdateStep::Verifying => {
-            Some(reported_age(slot.step_time.0, now).unsigned_abs() < RESTART_GRACE_PERIOD.get())
-        }
-    });
-
-    match node.chassis_node.phase() {
-        NodePhase::MovingTraffic if must_yield => Availability::LastResort,
-        _ if is_losing_role || is_updating == Some(true) => Availability::Busy,
-        // If another client recreates its rows, they are removed again.
-        NodePhase::Evacuated => Availability::LastResort,
-        phase if phase.forbids_gateway_flag() => Availability::Busy,
-        _ if has_lost_network && node.chassis.fails_over() => Availability::LastResort,
-        _ if is_updating.is_some() || is_out_of_service(node) => Availability::LastResort,
-        NodePhase::Returning if placement.port_move == Some(MoveState::Blocked) => {
-            Availability::Available
-        }
-        phase if placement.parking.is_some() || !phase.is_steady() => Availability::Busy,
-        _ => Availability::Available,
-    }
-}
-
-/// The ports of a stopping chassis cannot wait for long, and not for a peer that waits for them.
-fn adjust_for_stop(node: &AssessedNode, peer: &mut Peer) {
-    let chassis_node = &node.chassis_node;
-    let is_in_hold_down = chassis_node.parking_cause() == Some(ParkingCause::HoldDown);
-    let is_parking = chassis_node.phase() == NodePhase::MovingTraffic;
-
-    if node.health.stop.is_some() || !chassis_node.keeps_rows() {
-        peer.availability = Availability::Unhealthy;
-        peer.problem = Some(node.format_cause("it is being stopped or drained too"));
-    } else if peer.availability == Availability::Busy && (is_in_hold_down || is_parking) {
-        peer.availability = Availability::LastResort;
-    }
-}
-
-/// Whether the node is parked or cordoned, and nobody can tell when that ends.
-fn is_out_of_service(node: &AssessedNode) -> bool {
-    let is_requested = |node: &_| is_cordoned(node) || is_annotated(node, PARK_ANNOTATION);
-    let cause = node.chassis_node.parking_cause();
-
-    node.node.as_deref().is_some_and(is_requested) || cause == Some(ParkingCause::FailedReturn)
-}
-
-/// Whether the node has failed recently, and its hold-down time is running or about to start.
-fn is_resting(node: &AssessedNode, now: Timestamp) -> bool {
-    let placement = &node.chassis_node.lifecycle().placement;
-    let mut parking = placement.parking.iter();
-    let will_rest = node.health.works() || node.health.is_restarting;
-    placement.hold_down.is_some() && will_rest && parking.any(|parking| !parking.has_rested(now))
-}
-
 /// Returns whether a plan depends on the physical network of each port. These take a query, which
 /// the common failover, between gateways with the same networks, should not wait for.
 fn needs_networks(
     own: &BTreeSet<String>,
-    cause: &FailoverCause,
+    cause: &MoveCause,
     peers: &BTreeMap<SystemId, Peer>,
 ) -> bool {
     let outage = cause.outage.as_ref().filter(|outage| !outage.is_total);
@@ -470,15 +391,4 @@ pub fn read_primary_ports(
     let view = cloud.northbound(|index| index.view(id, &BTreeSet::new()))?;
     let ports = view.ports.into_iter().filter(|port| port.has_primary(id));
     Ok(ports.map(|port| port.name).collect())
-}
-
-/// Returns what the Southbound database shows of a move of the chassis' ports. It is empty while
-/// the database cannot be read.
-pub fn read_bindings(cloud: &impl Cloud, id: &SystemId) -> Bindings {
-    let bindings = cloud.southbound(|index| Bindings {
-        unbound: index.unbound_ports().cloned().collect(),
-        installing: index.installing_ports().clone(),
-        lowest_rows: index.count_lowest_rows(id),
-    });
-    bindings.unwrap_or_default()
 }

@@ -6,7 +6,7 @@
 use ovn_chassis_api::MAX_UNREACHABLE_PEERS;
 use ovn_chassis_api::ids::SystemId;
 
-use super::cloud::{AssessedNode, Cloud};
+use crate::gateway::cloud::{AssessedNode, Cloud};
 use crate::health::{DaemonState, has_unresponsive_switch};
 
 /// Returns the new value of `status.lifecycle.lostBFD` for the node with the system-id `id`.

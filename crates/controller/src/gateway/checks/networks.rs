@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_ovn::northbound::{GatewayIndex, PhysicalNetworks};
 
-use super::cloud::{AssessedNode, Cloud};
+use crate::gateway::cloud::{AssessedNode, Cloud};
 
 /// Returns the failed networks of `node` that are used by a port for which it is a candidate, or
 /// `None` while that cannot be read.

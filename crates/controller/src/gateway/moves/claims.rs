@@ -11,12 +11,13 @@ use std::time::{Duration, Instant};
 use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_runtime::ops::PolicyTimer;
 
-use super::barrier::Barrier;
-use super::cloud::Cloud;
-use super::wait::time_until;
+use crate::gateway::barrier::Barrier;
+use crate::gateway::cloud::Cloud;
+use crate::gateway::wait::time_until;
 use crate::health::RESTART_GRACE_PERIOD;
 
-/// How long an idle gateway may take to claim a port.
+/// How long an idle gateway may take to claim a port. It also limits the other waits for one reaction
+/// of OVN: for ovn-northd, for the flows of a batch, for their removal, and for a database to return.
 pub const CLAIM_TIMEOUT: PolicyTimer = PolicyTimer::new("CLAIM_TIMEOUT", Duration::from_secs(20));
 
 /// What the Southbound database shows of a move.
@@ -31,13 +32,26 @@ pub struct Bindings {
     pub lowest_rows: usize,
 }
 
+impl Bindings {
+    /// Reads them for a move of the chassis' ports. They are empty while the database cannot be
+    /// read.
+    pub fn read(cloud: &impl Cloud, id: &SystemId) -> Self {
+        let bindings = cloud.southbound(|index| Self {
+            unbound: index.unbound_ports().cloned().collect(),
+            installing: index.installing_ports().clone(),
+            lowest_rows: index.count_lowest_rows(id),
+        });
+        bindings.unwrap_or_default()
+    }
+}
+
 /// The state of the ports in transit. A duration is the time until it changes by itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClaimStatus {
     /// All have arrived, so the next batch may start.
     Complete,
     Pending(Duration),
-    /// They should have arrived, unless their gateways are busy: call [`Claims::check_gateway`].
+    /// They should have arrived, unless their gateways are busy: call [`Claims::find_deadline`].
     Late(Duration),
     /// They were not claimed in time.
     Failed,
@@ -103,9 +117,9 @@ impl Claims {
         ClaimStatus::Complete
     }
 
-    /// Returns when a gateway with late ports has failed, or `None` if it is not known to have been
-    /// idle. See [`Barrier::check`] for `unasked`.
-    pub fn check_gateway(
+    /// Returns the time by which a gateway must have claimed its late ports, or `None` if it is not
+    /// known to have been idle. See [`Barrier::check`] for `unasked`.
+    pub fn find_deadline(
         &mut self,
         cloud: &impl Cloud,
         id: &SystemId,

@@ -1,5 +1,5 @@
-//! Plans the failover of a chassis' gateway ports: which have to move, and which chassis can take
-//! them. It also plans their return. Pure.
+//! Chooses a successor for each gateway port of a chassis, and the priority changes that make it
+//! take over. A park, a drain and a failover use the same plan. It also plans the return. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,86 +11,28 @@ use ovn_chassis_ovn::northbound::{
 };
 use ovn_chassis_ovsdb::Uuid;
 
-/// Whether another chassis can take gateway ports, in order of preference.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Availability {
-    /// It can take ports now. So can a chassis that this controller does not manage.
-    #[default]
-    Available,
-    /// It is cordoned, parked or already drained, or is itself waiting for this chassis. It gets a
-    /// port only from a drain, a stop or a failover, and only if no other chassis can take it.
-    LastResort,
-    /// It is being drained or rolled out, or is about to be unparked. Ports wait until that has
-    /// finished, unless they are cut off.
-    Busy,
-    /// It restarts, or computes flows. Ports wait for it, unless they are known to be cut off.
-    Restarting,
-    /// It has failed to claim ports. A drain cannot be undone, so it still sends its ports there if
-    /// no other chassis can take them.
-    Overdue,
-    /// It is not known to work. It gets only ports that are cut off, and keeps those it has.
-    Unknown,
-    /// It does not forward or does not follow, but OVN may still choose it.
-    Unhealthy,
-    /// OVN skips it.
-    Unregistered,
-}
-
-/// Another gateway chassis that is a candidate for some of the ports.
-#[derive(Clone, Debug, Default)]
-pub struct Peer {
-    pub availability: Availability,
-    /// The physical networks for which it has a bridge mapping.
-    pub networks: BTreeSet<String>,
-    /// Those on which it does not forward.
-    pub failed_networks: BTreeSet<String>,
-    /// It has failed recently, and has yet to work for its hold-down time.
-    pub is_in_hold_down: bool,
-    /// What is wrong with it, as `NODE: CAUSE`.
-    pub problem: Option<String>,
-}
-
-/// The chassis that each port is bound to, if any.
-pub type Hosts = BTreeMap<String, Option<SystemId>>;
-
-/// A failure that cuts ports of a chassis off. They go to any chassis that can take them.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Outage {
-    /// It cuts off all ports, not only those on `networks` and the `displaced` ones.
-    pub is_total: bool,
-    pub networks: BTreeSet<String>,
-    /// The `networks` whose uplink has failed. On the others, only a probe has.
-    pub uplinks: BTreeSet<String>,
-    /// Its own report proves that it does not forward. Only then is a doubtful successor better.
-    pub is_certain: bool,
-    /// The ports that OVN has moved already, or that the chassis does not claim.
-    pub displaced: Hosts,
-}
-
-impl Outage {
-    fn affects_without_probes(&self, port: &str, network: Option<&String>) -> bool {
-        self.is_total || self.displaced.contains_key(port) || is_cut_off(network, &self.uplinks)
-    }
-}
+use super::peers::{Availability, Peer};
+use crate::gateway::checks::outage::{Hosts, Outage, is_cut_off};
 
 /// Why the ports of a chassis move.
 #[derive(Clone, Debug, Default)]
-pub struct FailoverCause {
+pub struct MoveCause {
     /// The chassis keeps its rows, so ports without a good successor can stay.
     pub is_parking: bool,
     /// Its switch is about to stop, so any successor that works is better than none.
     pub is_stopping: bool,
     pub outage: Option<Outage>,
     /// The ports that it did not claim when they returned. They are cut off, as in an outage.
-    pub unclaimed: BTreeSet<String>,
+    pub not_returned: BTreeSet<String>,
     /// The chassis keeps its rows and still forwards, so it gets back the ports that nobody takes.
     pub may_undo: bool,
 }
 
 /// What happens to the gateway ports of a chassis when it stops hosting them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct FailoverPlan {
-    /// Ports that are still bound to the chassis, although another one could take them.
+pub struct MovePlan {
+    /// Ports that have yet to reach a successor. They are bound to the chassis, or have left it and
+    /// are bound nowhere.
     pub bound: Vec<String>,
     /// Ports that no other chassis can take, keyed by the cause as it appears in messages, such as
     /// `without any gateway`.
@@ -117,7 +59,7 @@ pub struct FailoverPlan {
     pub would_fail_back: bool,
 }
 
-impl FailoverPlan {
+impl MovePlan {
     /// Returns the names of the ports that no other chassis can take.
     pub fn stranded_names(&self) -> Vec<String> {
         self.stranded.values().flatten().cloned().collect()
@@ -149,18 +91,18 @@ impl FailoverPlan {
     }
 }
 
-/// Plans the failover of the gateway ports of `northbound.chassis`.
+/// Plans the move of the gateway ports of `northbound.chassis`.
 ///
 /// - `network_of`: the physical network that a port uses on the chassis.
 /// - `bound`: the ports that are bound to the chassis, or have left it and are bound nowhere.
 /// - `peers`: the other candidates that are registered in the Southbound database.
-pub fn plan_failover<'a>(
+pub fn plan_move<'a>(
     northbound: &GatewayView,
     network_of: impl Fn(&GatewayPort) -> Option<&'a String>,
     bound: &BTreeSet<String>,
     peers: &BTreeMap<SystemId, Peer>,
-    cause: &FailoverCause,
-) -> FailoverPlan {
+    cause: &MoveCause,
+) -> MovePlan {
     let mut planner = Planner {
         chassis: &northbound.chassis,
         bound,
@@ -173,7 +115,7 @@ pub fn plan_failover<'a>(
         host_rows: BTreeSet::new(),
         bypassed_rows: BTreeSet::new(),
         best_availability: BTreeMap::new(),
-        plan: FailoverPlan::default(),
+        plan: MovePlan::default(),
     };
     for port in &northbound.ports {
         planner.add_failures(port, network_of(port));
@@ -279,18 +221,12 @@ fn find_missing_networks<'a>(
     missing
 }
 
-/// Returns whether a port is cut off by the `failed` networks. If its network is unknown, as that
-/// of a new router may be, any failure counts.
-pub fn is_cut_off(network: Option<&String>, failed: &BTreeSet<String>) -> bool {
-    network.map_or(!failed.is_empty(), |network| failed.contains(network))
-}
-
-/// The working state of [`plan_failover`].
+/// The working state of [`plan_move`].
 struct Planner<'a> {
     chassis: &'a SystemId,
     bound: &'a BTreeSet<String>,
     peers: &'a BTreeMap<SystemId, Peer>,
-    cause: &'a FailoverCause,
+    cause: &'a MoveCause,
     /// See [`find_missing_networks`].
     missing_networks: BTreeMap<Uuid, &'a String>,
     /// The rows of the candidates that have lost the uplink for one of the row's ports.
@@ -305,14 +241,14 @@ struct Planner<'a> {
     bypassed_rows: BTreeSet<Uuid>,
     /// The availability of the best successor of each port.
     best_availability: BTreeMap<Uuid, Availability>,
-    plan: FailoverPlan,
+    plan: MovePlan,
 }
 
 impl Planner<'_> {
     fn add_failures(&mut self, port: &GatewayPort, network: Option<&String>) {
         let outage = self.cause.outage.as_ref();
         let is_proven = outage.is_some_and(|own| own.affects_without_probes(&port.name, network))
-            || self.cause.unclaimed.contains(&port.name);
+            || self.cause.not_returned.contains(&port.name);
         let is_urgent = is_proven || outage.is_some_and(|own| is_cut_off(network, &own.networks));
         let host = outage.and_then(|own| own.displaced.get(&port.name)?.as_ref());
         let is_redirected = is_urgent && is_lowered(port, self.chassis);
@@ -540,4 +476,4 @@ pub fn format_waiting(ports: &[String], busy: &BTreeSet<SystemId>) -> String {
 }
 
 #[cfg(test)]
-pub(super) mod tests;
+pub(crate) mod tests;

@@ -6,22 +6,22 @@ use ovn_chassis_ovn::northbound::fixtures::{apply, view};
 use rstest::rstest;
 
 use super::*;
-use crate::gateway::successors::tests::{plan_after_loss, plan_for, plan_with};
-use crate::gateway::successors::{FailoverCause, plan_return};
+use crate::gateway::plan::successors::tests::{plan_after_loss, plan_for, plan_with};
+use crate::gateway::plan::successors::{MoveCause, plan_return};
 use crate::health::RESTART_GRACE_PERIOD;
 
 /// The node has the highest priority, and its port is bound to it.
-fn bound() -> FailoverPlan {
+fn bound() -> MovePlan {
     plan_for(&["gw1 2, gw2 1"], &["lrp-0"], false)
 }
 
 /// The port is bound elsewhere, and nothing would bring it back.
-fn vacated() -> FailoverPlan {
-    FailoverPlan::default()
+fn vacated() -> MovePlan {
+    MovePlan::default()
 }
 
-fn draining(plan: &FailoverPlan) -> Departure<'_> {
-    Departure {
+fn draining(plan: &MovePlan) -> Leaving<'_> {
+    Leaving {
         plan,
         keeps_rows: false,
         is_lowered: false,
@@ -29,8 +29,8 @@ fn draining(plan: &FailoverPlan) -> Departure<'_> {
     }
 }
 
-fn parking(plan: &FailoverPlan) -> Departure<'_> {
-    Departure {
+fn parking(plan: &MovePlan) -> Leaving<'_> {
+    Leaving {
         keeps_rows: true,
         ..draining(plan)
     }
@@ -40,15 +40,15 @@ fn millis(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-fn begin(input: Departure<'_>) -> Progress {
-    PortMove::default().update_departure(input, &Bindings::default(), Instant::now())
+fn begin(input: Leaving<'_>) -> Progress {
+    PortTracker::default().update_move(input, &Bindings::default(), Instant::now())
 }
 
 /// The ports of `gw1`, and where OVN has bound them.
 struct Gateway {
     northbound: GatewayView,
     hosts: BTreeMap<String, Option<SystemId>>,
-    port_move: PortMove,
+    port_move: PortTracker,
     now: Instant,
 }
 
@@ -57,7 +57,7 @@ impl Gateway {
         let mut gateway = Self {
             northbound: view(ports),
             hosts: BTreeMap::new(),
-            port_move: PortMove::default(),
+            port_move: PortTracker::default(),
             now: Instant::now(),
         };
         gateway.bind_by_priority();
@@ -91,12 +91,12 @@ impl Gateway {
         } else {
             let bound = self.ports_on(Some("gw1".into())).chain(&bindings.unbound);
             let bound: Vec<_> = bound.map(String::as_str).collect();
-            let plan = plan_with(&self.northbound, &bound, &FailoverCause::default());
-            let input = Departure {
+            let plan = plan_with(&self.northbound, &bound, &MoveCause::default());
+            let input = Leaving {
                 is_lowered: self.northbound.own.iter().any(|row| row.is_lowered()),
                 ..parking(&plan)
             };
-            self.port_move.update_departure(input, &bindings, self.now)
+            self.port_move.update_move(input, &bindings, self.now)
         };
 
         if let Some(transaction) = &progress.transaction {
@@ -111,7 +111,7 @@ impl Gateway {
         let mut sizes = Vec::new();
         loop {
             let progress = self.reconcile(direction);
-            match (progress.transaction, progress.requeue_after) {
+            match (progress.transaction, progress.requeue.delay) {
                 (Some(transaction), _) => sizes.push(transaction.ports().count()),
                 (None, Some(delay)) => self.now += delay,
                 (None, None) => return sizes,
@@ -152,12 +152,12 @@ fn unclaimed_port_holds_the_others(
     }
     gateway.reconcile(direction);
     gateway.hosts.insert("lrp-0".to_owned(), None);
-    assert_eq!(gateway.reconcile(direction).unclaimed, [""; 0]);
+    assert_eq!(gateway.reconcile(direction).overdue, [""; 0]);
 
     gateway.now += RESTART_GRACE_PERIOD.get();
     let progress = gateway.reconcile(direction);
     assert_eq!(progress.transaction, None);
-    assert_eq!(progress.unclaimed, ["lrp-0"]);
+    assert_eq!(progress.overdue, ["lrp-0"]);
     assert_eq!(progress.remaining.len(), 3);
 }
 
@@ -165,7 +165,7 @@ fn unclaimed_port_holds_the_others(
 fn new_leader_waits_for_the_previous_batch() {
     let mut gateway = Gateway::new(&["gw1 9, gw2 5"; 3]);
     gateway.reconcile(Direction::Away);
-    gateway.port_move = PortMove::default();
+    gateway.port_move = PortTracker::default();
     assert_eq!(gateway.reconcile(Direction::Away).transaction, None);
 
     gateway.bind_by_priority();
@@ -187,7 +187,7 @@ fn failover_has_no_batches() {
     assert_eq!(begin(parking(&plan)).transaction.unwrap().steps.len(), 3);
 
     let plan = plan_for(&ports, &["lrp-0", "lrp-1"], false);
-    let lost = Departure {
+    let lost = Leaving {
         is_lost: true,
         ..draining(&plan)
     };
@@ -197,7 +197,7 @@ fn failover_has_no_batches() {
 #[test]
 fn flap_restarts_settle_period() {
     let start = Instant::now();
-    let mut port_move = PortMove::default();
+    let mut port_move = PortTracker::default();
 
     for (elapsed, plan, expected) in [
         (0, bound(), PortStatus::Bound),
@@ -208,10 +208,10 @@ fn flap_restarts_settle_period() {
         (2000, vacated(), PortStatus::Vacated),
     ] {
         let now = start + millis(elapsed);
-        let actual = port_move.update_departure(draining(&plan), &Bindings::default(), now);
+        let actual = port_move.update_move(draining(&plan), &Bindings::default(), now);
         assert_eq!(actual.status, expected, "after {elapsed} ms");
         assert_eq!(
-            actual.requeue_after.is_some(),
+            actual.requeue.delay.is_some(),
             expected == PortStatus::Settling
         );
     }
@@ -222,7 +222,7 @@ fn flap_restarts_settle_period() {
 #[case::lowered_by_previous_leader(true, PortStatus::Settling)]
 fn settles_only_after_a_move(#[case] is_lowered: bool, #[case] expected: PortStatus) {
     let plan = vacated();
-    let input = Departure {
+    let input = Leaving {
         is_lowered,
         ..draining(&plan)
     };
@@ -249,13 +249,13 @@ fn polls_for_a_successor() {
         let progress = begin(input);
         assert_eq!(progress.status, PortStatus::Bound);
         assert_eq!(progress.transaction, None);
-        assert_eq!(progress.requeue_after, Some(SUCCESSOR_POLL_INTERVAL));
+        assert_eq!(progress.requeue.delay, Some(POLL_INTERVAL));
     }
 
     let stranded = plan_for(&["gw1 2"], &["lrp-0"], true);
     let progress = begin(parking(&stranded));
     assert_eq!(progress.status, PortStatus::Vacated);
-    assert_eq!(progress.requeue_after, Some(STRANDED_POLL_INTERVAL));
+    assert_eq!(progress.requeue.delay, Some(SLOW_POLL_INTERVAL));
 }
 
 #[test]
@@ -264,53 +264,7 @@ fn only_reset_forgets_ports() {
     gateway.reconcile(Direction::Away);
 
     gateway.port_move.suspend();
-    assert!(gateway.port_move.ports().contains("lrp-0"));
+    assert!(gateway.port_move.names().contains("lrp-0"));
     gateway.port_move.reset();
-    assert_eq!(gateway.port_move, PortMove::default());
-}
-
-#[rstest]
-#[case::moving(
-    NodePhase::MovingTraffic,
-    Role::Chassis,
-    false,
-    false,
-    Tracking::Update(Direction::Away)
-)]
-#[case::leaving(
-    NodePhase::Active,
-    Role::None,
-    false,
-    false,
-    Tracking::Update(Direction::Away)
-)]
-#[case::active(NodePhase::Active, Role::Gateway, false, false, Tracking::Reset)]
-#[case::parked(
-    NodePhase::Parked,
-    Role::Gateway,
-    true,
-    false,
-    Tracking::Update(Direction::Away)
-)]
-#[case::handover(NodePhase::Parked, Role::Gateway, true, true, Tracking::Suspend)]
-#[case::unparking(NodePhase::Parked, Role::Gateway, false, false, Tracking::Suspend)]
-#[case::returning(
-    NodePhase::Returning,
-    Role::Gateway,
-    false,
-    false,
-    Tracking::Update(Direction::Back)
-)]
-#[case::clearing_flag(NodePhase::ClearingFlag, Role::None, false, false, Tracking::Reset)]
-fn tracking_by_phase(
-    #[case] phase: NodePhase,
-    #[case] role: Role,
-    #[case] must_park: bool,
-    #[case] in_handover: bool,
-    #[case] expected: Tracking,
-) {
-    assert_eq!(
-        Tracking::for_node(phase, role, must_park, in_handover),
-        expected
-    );
+    assert_eq!(gateway.port_move, PortTracker::default());
 }

@@ -10,8 +10,8 @@ use ovn_chassis_api::FailedSuccessor;
 use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::lists::{MAX_QUOTE_BYTES, format_count, format_name_list, truncate_text};
 
-use super::cloud::{AssessedNode, Cloud};
-use super::parking::find_request;
+use crate::gateway::cloud::{AssessedNode, Cloud};
+use crate::gateway::parking::find_request;
 use crate::health;
 
 /// The `maxItems` of `status.lifecycle.failedSuccessors`.

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use ovn_chassis_api::ids::SystemId;
 
 use super::claims::CLAIM_TIMEOUT;
-use super::cloud::{AssessedNode, Cloud};
-use super::wait::time_until;
+use crate::gateway::cloud::{AssessedNode, Cloud};
+use crate::gateway::wait::time_until;
 
 /// What the end of a move waits for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

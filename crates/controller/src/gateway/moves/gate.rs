@@ -10,7 +10,7 @@
 //!    count as a failure.
 //! 2. The restarts of other nodes. In a large cloud some node may always be restarting, so all of
 //!    them together get as long as one restart, once per move.
-//! 3. Idle daemons at both ends (see [`super::barrier`]), for [`IDLE_WAIT_LIMIT`] per move.
+//! 3. Idle daemons at both ends (see [`crate::gateway::barrier`]), for [`IDLE_WAIT_LIMIT`] per move.
 
 use std::collections::BTreeSet;
 use std::iter::once;
@@ -21,11 +21,11 @@ use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::lists::{MAX_QUOTE_BYTES, format_name_list, truncate_text};
 use ovn_chassis_api::names::{PARK_ANNOTATION, PARK_FORCED};
 
-use super::barrier::Barrier;
-use super::cloud::{AssessedNode, Cloud};
-use super::networks;
 use super::transaction::{Direction, Transaction};
-use super::wait::TotalWait;
+use crate::gateway::barrier::Barrier;
+use crate::gateway::checks::networks;
+use crate::gateway::cloud::{AssessedNode, Cloud};
+use crate::gateway::wait::TotalWait;
 use crate::health::RESTART_GRACE_PERIOD;
 
 /// How long one move waits for idle daemons in total. After that, each batch starts as soon as the
@@ -84,14 +84,14 @@ impl Survey {
 
 /// Whether a batch may start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Clearance {
+pub enum GateStatus {
     #[default]
-    Granted,
+    Open,
     /// It would cut traffic, for this lasting reason.
     Blocked(String),
     /// It waits for these nodes to finish their restarts.
     Restarts(Vec<String>),
-    /// The agents of these chassis have to be asked: see [`super::barrier`].
+    /// The agents of these chassis have to be asked: see [`crate::gateway::barrier`].
     Ask(BTreeSet<SystemId>),
     /// It waits at most this long until the daemons are idle on these nodes.
     Busy(Vec<String>, Duration),
@@ -123,14 +123,14 @@ impl Gate {
         node: &AssessedNode,
         batch: &Transaction,
         now: Instant,
-    ) -> Clearance {
+    ) -> GateStatus {
         let survey = Survey::new(&cloud.nodes());
         self.ignored_nodes.clone_from(&survey.failed);
 
         let hosts = read_hosts(cloud, batch);
         if let Some(obstacle) = find_obstacle(cloud, &survey, node, batch, &hosts) {
             self.interrupt();
-            return Clearance::Blocked(obstacle);
+            return GateStatus::Blocked(obstacle);
         }
 
         let destinations = read_destinations(cloud, batch);
@@ -138,7 +138,7 @@ impl Gate {
         let has_restart = hosts.iter().chain(destinations).any(is_restarting);
         if self.await_gateways(has_restart, now) || self.await_restarts(&survey, now) {
             self.barrier.invalidate();
-            return Clearance::Restarts(survey.restarting);
+            return GateStatus::Restarts(survey.restarting);
         }
 
         let changes = batch.steps.iter().flat_map(|step| &step.changes);
@@ -174,7 +174,7 @@ impl Gate {
         cloud: &impl Cloud,
         gateways: &BTreeSet<SystemId>,
         now: Instant,
-    ) -> Clearance {
+    ) -> GateStatus {
         let mut unasked = BTreeSet::new();
         let mut busy = Vec::new();
         for id in gateways {
@@ -186,13 +186,13 @@ impl Gate {
             }
         }
         if busy.is_empty() {
-            return Clearance::Granted;
+            return GateStatus::Open;
         }
 
         match self.idle_wait.start(IDLE_WAIT_LIMIT, now) {
-            None => Clearance::Granted,
-            Some(time_left) if unasked.is_empty() => Clearance::Busy(busy, time_left),
-            Some(_) => Clearance::Ask(unasked),
+            None => GateStatus::Open,
+            Some(time_left) if unasked.is_empty() => GateStatus::Busy(busy, time_left),
+            Some(_) => GateStatus::Ask(unasked),
         }
     }
 }

@@ -32,10 +32,10 @@ pub use self::pass::Assignment;
 use self::pass::{Outcome, Pass};
 use self::routes::Route;
 use self::summary::Summary;
-use super::cloud::{Cloud, Now};
-use super::gate::Clearance;
-use super::port_move::Progress;
-use super::successors::Hosts;
+use super::gate::GateStatus;
+use super::ports::Progress;
+use crate::gateway::checks::outage::Hosts;
+use crate::gateway::cloud::{Cloud, Now};
 
 /// After this many first copies in a row have failed, a batch skips that pair of gateways.
 const MAX_FAILURES: u32 = 2;
@@ -47,19 +47,19 @@ const MIN_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// The input of [`Transfers::update`].
 #[derive(Clone, Copy, Debug)]
-pub struct Move<'a> {
+pub struct Input<'a> {
     /// The node whose ports leave or return.
     pub id: &'a SystemId,
     /// `spec.drain.transferConnections`.
     pub is_enabled: bool,
     /// What the gate says about the batch that is due, if there is one.
-    pub clearance: &'a Clearance,
+    pub gate: &'a GateStatus,
     pub now: Now,
 }
 
-impl Move<'_> {
-    fn is_cleared(&self) -> bool {
-        *self.clearance == Clearance::Granted
+impl Input<'_> {
+    fn is_gate_open(&self) -> bool {
+        *self.gate == GateStatus::Open
     }
 }
 
@@ -68,9 +68,9 @@ impl Move<'_> {
 pub enum Wait {
     /// A pass, for at most this long. The agents have yet to get these assignments.
     Pass(Duration, Vec<Assignment>),
-    /// A new barrier. A first copy has failed, perhaps because a gateway has failed since it passed
-    /// the last one.
-    Barrier,
+    /// A first copy has failed, perhaps because a gateway has. The caller closes the gate until
+    /// the agents have answered again, and the copy is then repeated.
+    Retry,
 }
 
 /// A batch between its two copies.
@@ -93,7 +93,7 @@ struct Failures {
 pub struct Transfers {
     /// The batch whose ports are about to move.
     next: Option<Batch>,
-    /// The batch whose ports have been sent on their way, until its second copy has ended.
+    /// The batch before that, until its second copy has ended.
     previous: Option<Batch>,
     /// The pass that is running.
     pass: Option<Pass>,
@@ -109,15 +109,21 @@ impl Transfers {
     pub fn update(
         &mut self,
         cloud: &impl Cloud,
-        input: Move<'_>,
+        input: Input<'_>,
         progress: &mut Progress,
     ) -> Option<Wait> {
         loop {
             if let Some(wait) = self.poll_pass(cloud, input, progress) {
                 return Some(wait);
             }
-            if self.release_batch(cloud, input, progress) {
+            if self.may_next_move(input, progress) {
+                self.let_next_move(cloud, progress);
                 return None;
+            }
+            // Either the batch has been committed, or it is held up. In that case its ports have not
+            // moved, so it gets no second copy, and later another first one.
+            if let Some(next) = self.next.take() {
+                self.previous = Some(next);
             }
             self.pass = Some(self.start_pass(cloud, input, progress)?);
         }
@@ -147,7 +153,7 @@ impl Transfers {
     fn poll_pass(
         &mut self,
         cloud: &impl Cloud,
-        input: Move<'_>,
+        input: Input<'_>,
         progress: &Progress,
     ) -> Option<Wait> {
         let mut pass = self.pass.take()?;
@@ -163,7 +169,7 @@ impl Transfers {
 
         let duration = pass.age(input.now.monotonic);
         let outcomes = pass.into_outcomes();
-        let is_outdated = self.next.is_some() && !input.is_cleared();
+        let is_outdated = self.next.is_some() && !input.is_gate_open();
         if is_outdated || outcomes.iter().any(|copy| has_broken_off(&copy.result)) {
             self.lost_time += duration;
         }
@@ -177,7 +183,7 @@ impl Transfers {
                 continue;
             }
             if has_failed(&outcome.result) {
-                wait = Some(Wait::Barrier);
+                wait = Some(Wait::Retry);
             }
             self.record_first_copy(outcome);
         }
@@ -197,43 +203,35 @@ impl Transfers {
         }
     }
 
-    /// Returns whether the batch that is due has its first copy, so that its ports may move.
-    fn release_batch(
-        &mut self,
-        cloud: &impl Cloud,
-        input: Move<'_>,
-        progress: &mut Progress,
-    ) -> bool {
-        // A batch that is held up gets a new copy later, if there is time for one.
-        let is_usable = input.is_cleared() || self.time_left().is_zero();
-        let is_due = is_usable && self.is_next_due(progress);
-        let Some(next) = &self.next else {
-            return false;
-        };
-        let Some(due) = progress.transaction.as_mut().filter(|_| is_due) else {
-            self.previous = self.next.take();
-            return false;
-        };
+    /// Whether the batch that is due has a first copy that is fresh, or no time for another.
+    fn may_next_move(&self, input: Input<'_>, progress: &Progress) -> bool {
+        let is_usable = input.is_gate_open() || self.time_left().is_zero();
+        is_usable && self.is_next_due(progress)
+    }
 
+    /// Reduces the batch that is due to the ports that were copied, and reports that copy's problems.
+    fn let_next_move(&mut self, cloud: &impl Cloud, progress: &mut Progress) {
+        let (Some(next), Some(due)) = (&self.next, &mut progress.transaction) else {
+            return;
+        };
         let is_copied = |port: &String| next.hosts.contains_key(port);
         due.steps.retain(|step| step.ports.iter().any(is_copied));
         for (route, result) in &next.first_results {
             self.summary.add_problem(cloud, route, result.problem);
         }
-        true
     }
 
     /// Returns a pass with the copies that are due, or `None` if there are none yet.
     fn start_pass(
         &mut self,
         cloud: &impl Cloud,
-        input: Move<'_>,
+        input: Input<'_>,
         progress: &Progress,
     ) -> Option<Pass> {
         let due = progress.batch().filter(|_| input.is_enabled);
-        let awaits_barrier = matches!(input.clearance, Clearance::Ask(_) | Clearance::Busy(..));
+        let awaits_barrier = matches!(input.gate, GateStatus::Ask(_) | GateStatus::Busy(..));
         let is_in_transit = self.previous.is_some() && !progress.is_settled();
-        let due = due.filter(|_| input.is_cleared());
+        let due = due.filter(|_| input.is_gate_open());
         if is_in_transit || awaits_barrier || (due.is_none() && self.previous.is_none()) {
             return None;
         }
@@ -303,8 +301,8 @@ fn may_delete(
     is_copied && !routes::hosts_any(cloud, &route.source, routers)
 }
 
-/// Whether a transfer has taken time for nothing. One that was only too large has not failed: that
-/// says nothing about the gateways, or about the routers of the next batch.
+/// Whether a transfer broke off before it had copied anything. A partial copy is not repeated: the
+/// gateways work, and the next attempt would run out of time at the same place.
 fn has_failed(result: &TransferResult) -> bool {
     result.transferred <= 0 && has_broken_off(result)
 }

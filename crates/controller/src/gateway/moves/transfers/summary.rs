@@ -15,6 +15,13 @@ pub struct Summary {
 }
 
 impl Summary {
+    /// Lets a new leader continue with the `stored` summary.
+    pub fn restore(&mut self, stored: Option<&TransferSummary>) {
+        if self.status.is_none() {
+            self.status = stored.cloned();
+        }
+    }
+
     /// Counts a batch by its `second` copy, which sees all connections again. If that was cut
     /// short, the `first` may have seen more.
     pub fn add_counts(

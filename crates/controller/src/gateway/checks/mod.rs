@@ -1,0 +1,11 @@
+//! What the controller finds out about a gateway beyond the report of its agent. Pure.
+//!
+//! The results of [`heartbeat`], [`probes`] and [`bfd`] are stored in `status.lifecycle`, where
+//! [`crate::health`] reads them. [`networks`] and [`outage`] derive from the node's health which of
+//! its ports are cut off.
+
+pub mod bfd;
+pub mod heartbeat;
+pub mod networks;
+pub mod outage;
+pub mod probes;

@@ -1,0 +1,387 @@
+//! Takes the gateway ports of one node away, or brings them back. Pure.
+//!
+//! A move is not a stored program. Each reconcile calls [`Move::advance`], which runs all of these
+//! steps against the current state of the databases. Step 1 proposes a transaction. Steps 3 and 4 can
+//! withhold it, and steps 4 and 5 can delay the end of the move.
+//!
+//! | Step | Module | Question |
+//! | --- | --- | --- |
+//! | 1 | [`ports`], [`batches`] | Which priority changes are due? None while a batch is on its way |
+//! | 2 | [`claims`] | Has a gateway failed to claim its ports? Then the next plan avoids it |
+//! | 3 | [`gate`] | May the next batch start, or does a node restart or compute flows? |
+//! | 4 | [`transfers`] | Have the connections of the batch been copied? |
+//! | 5 | [`release`] | Once no batch is left: have the old gateways removed their flows? |
+//!
+//! The caller commits [`Decision::transaction`], and reports that with [`Move::record_commit`].
+//! Ports that are cut off skip steps 3 and 4. The gateway that gets ports makes its
+//! [`announcements`] independently.
+
+pub mod announcements;
+pub mod batches;
+pub mod claims;
+pub mod decision;
+pub mod gate;
+pub mod ports;
+pub mod release;
+pub mod transaction;
+pub mod transfers;
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use ovn_chassis_api::ids::SystemId;
+use ovn_chassis_api::names::FORCE_DRAIN_ANNOTATION;
+use ovn_chassis_api::{LastGateway, MoveState, NodePhase, ParkingCause, Role, TransferSummary};
+use ovn_chassis_runtime::k8s::nodes::is_annotated;
+
+use self::claims::{Bindings, CLAIM_TIMEOUT};
+use self::decision::Decision;
+use self::gate::{Gate, GateStatus};
+use self::ports::{Leaving, PortStatus, PortTracker};
+use self::release::Release;
+use self::transaction::{Direction, Transaction};
+use self::transfers::{Transfers, Wait};
+use super::cloud::{AssessedNode, Cloud, Now};
+use super::plan::{self, PlanError, Source, failed_successors};
+use super::wait::{POLL_INTERVAL, SLOW_POLL_INTERVAL, time_until};
+
+/// The input of [`Move::advance`].
+pub struct Input<'a, C> {
+    pub cloud: &'a C,
+    /// The node whose ports leave or return, and its system-id.
+    pub node: &'a AssessedNode,
+    pub id: &'a SystemId,
+    pub source: &'a Source<'a, C>,
+    /// Why the node has to be parked, if it has.
+    pub parking: Option<ParkingCause>,
+    /// The node is being removed and does not respond, so all ports move at once.
+    pub is_lost: bool,
+    pub now: Now,
+}
+
+/// What is kept about the moves of one node between decisions. A new leader starts without it.
+#[derive(Clone, Debug, Default)]
+pub struct Move {
+    pub ports: PortTracker,
+    pub gate: Gate,
+    transfers: Transfers,
+    release: Release,
+    /// Since when the move cannot be planned.
+    unplanned_since: Option<Instant>,
+}
+
+impl Move {
+    /// Decides what the move does next. The decision is empty if no ports have to move.
+    pub fn advance<C: Cloud>(&mut self, input: &Input<'_, C>) -> Decision {
+        let stored = &input.node.chassis_node.lifecycle().placement;
+        self.transfers
+            .summary
+            .restore(stored.last_transfer.as_ref());
+        self.gate.stop_waiting(input.now.monotonic);
+        let mut decision = Decision {
+            failed_successors: input.source.failures.clone(),
+            ..Decision::default()
+        };
+
+        match self.track_ports(input, &mut decision) {
+            Ok(()) => {
+                self.unplanned_since = None;
+                self.check_claims(input, &mut decision);
+                input.drop_unwanted_batch(&mut decision);
+                self.check_gate(input, &mut decision);
+                self.await_transfers(input, &mut decision);
+                self.await_release(input, &mut decision);
+            }
+            Err(error) => self.await_databases(input, &error, &mut decision),
+        }
+
+        if input.has_ended(&decision) {
+            // Ports that find a successor later start a new move, with new limits for its waits.
+            self.ports.end();
+            self.gate = Gate::default();
+            self.transfers.end_move(input.now.wall);
+        }
+        decision
+    }
+
+    /// Records that [`Decision::transaction`] was committed.
+    pub fn record_commit(&mut self, transaction: &Transaction, now: Instant) {
+        self.gate.barrier.invalidate();
+        self.ports.record_commit(transaction, now);
+    }
+
+    /// The new value of `status.lifecycle.lastTransfer`.
+    pub fn transfer_summary(&self) -> Option<TransferSummary> {
+        self.transfers.summary.status.clone()
+    }
+
+    /// Step 1: plans the rest of the move, and chooses the priority changes that are due.
+    fn track_ports<C: Cloud>(
+        &mut self,
+        input: &Input<'_, C>,
+        decision: &mut Decision,
+    ) -> Result<(), PlanError> {
+        let Input { cloud, id, .. } = *input;
+        let chassis_node = &input.node.chassis_node;
+        let Some(direction) = input.direction() else {
+            self.gate = Gate::default();
+            match chassis_node.phase() {
+                NodePhase::Parked => self.ports.suspend(),
+                _ => self.ports.reset(),
+            }
+            return Ok(());
+        };
+        if self.ports.set_direction(direction) {
+            self.gate = Gate::default();
+        }
+        decision.moved_ports = self.count_moved_ports(input, direction);
+        self.ports.primary_ports = plan::read_primary_ports(cloud, id)?;
+
+        let bindings = Bindings::read(cloud, id);
+        let now = input.now.monotonic;
+        decision.progress = match direction {
+            Direction::Away => {
+                let mut plan = input.source.plan_remaining(self.ports.names())?;
+                if input.must_keep_last_gateway() {
+                    // The successor of these ports went down after the drain was allowed to start.
+                    // They wait for another one.
+                    plan.bound.extend(plan.stranded_names());
+                }
+                let leaving = Leaving {
+                    plan: decision.plan.insert(plan),
+                    keeps_rows: chassis_node.keeps_rows(),
+                    is_lowered: cloud.northbound(|index| index.is_lowered(id))?,
+                    is_lost: input.is_lost,
+                };
+                self.ports.update_move(leaving, &bindings, now)
+            }
+            Direction::Back => {
+                let plan = plan::read_return_plan(cloud, id)?;
+                self.ports.update_return(&plan, &bindings, now)
+            }
+        };
+        decision.requeue = decision.progress.requeue;
+        Ok(())
+    }
+
+    fn count_moved_ports<C: Cloud>(&self, input: &Input<'_, C>, direction: Direction) -> usize {
+        let has_arrived = |host: &&SystemId| (*host == input.id) == (direction == Direction::Back);
+        let count = input.cloud.southbound(|index| {
+            let ports = self.ports.names().iter();
+            let hosts = ports.filter_map(|port| index.bound_chassis(port));
+            hosts.filter(has_arrived).count()
+        });
+        count.unwrap_or_default()
+    }
+
+    /// Step 2: asks the gateways of late ports whether they are idle, and adds those that should
+    /// have claimed them by now to the failed successors.
+    fn check_claims<C: Cloud>(&mut self, input: &Input<'_, C>, decision: &mut Decision) {
+        let now = input.now.monotonic;
+        for (id, ports) in input.group_by_destination(decision, &decision.progress.late) {
+            let claims = &mut self.ports.claims;
+            let deadline = claims.find_deadline(input.cloud, &id, &mut decision.unasked, now);
+            let Some(deadline) = deadline else {
+                continue;
+            };
+            match time_until(deadline, now) {
+                Some(time_left) => decision.requeue.within(time_left),
+                None => decision.progress.add_overdue(ports),
+            }
+        }
+
+        let overdue = input.group_by_destination(decision, &decision.progress.overdue);
+        let failures = &mut decision.failed_successors;
+        failed_successors::add_failures(input.cloud, input.node, &overdue, failures);
+    }
+
+    /// Step 3: decides whether the batch that is due, if any, may start.
+    fn check_gate<C: Cloud>(&mut self, input: &Input<'_, C>, decision: &mut Decision) {
+        let progress = &decision.progress;
+        let Some(batch) = progress.batch() else {
+            // No rollout may start before the last change, such as an undo, has been committed.
+            let is_finishing = input.stored_state().is_some() && progress.transaction.is_some();
+            if (progress.is_in_transit || is_finishing) && !input.has_failed_job() {
+                decision.state = Some(MoveState::Running);
+                self.gate.barrier.invalidate();
+            } else {
+                self.gate.interrupt();
+            }
+            return;
+        };
+
+        decision.gate = self
+            .gate
+            .check(input.cloud, input.node, batch, input.now.monotonic);
+        decision.state = Some(MoveState::Running);
+        match &decision.gate {
+            GateStatus::Open => {}
+            GateStatus::Ask(ids) => decision.unasked.extend(ids.iter().cloned()),
+            GateStatus::Busy(_, time_left) => decision.requeue.within(*time_left),
+            GateStatus::Restarts(_) => decision.requeue.within(POLL_INTERVAL),
+            GateStatus::Blocked(_) => {
+                decision.state = Some(MoveState::Blocked);
+                decision.requeue.within(SLOW_POLL_INTERVAL);
+            }
+        }
+    }
+
+    /// Step 4: holds up the next batch and the end of the move while the agents copy connections.
+    fn await_transfers<C: Cloud>(&mut self, input: &Input<'_, C>, decision: &mut Decision) {
+        let current = transfers::Input {
+            id: input.id,
+            is_enabled: input.node.chassis.transfers_connections(),
+            gate: &decision.gate,
+            now: input.now,
+        };
+        match self
+            .transfers
+            .update(input.cloud, current, &mut decision.progress)
+        {
+            None => return,
+            Some(Wait::Pass(time_left, assignments)) => {
+                decision.transfers = Some(assignments);
+                decision.requeue.within(time_left);
+            }
+            Some(Wait::Retry) => {
+                self.gate.barrier.invalidate();
+                decision.transfers = Some(Vec::new());
+                decision.requeue.within(Duration::ZERO);
+            }
+        }
+        decision.state = Some(MoveState::Running);
+        decision.delay_end();
+    }
+
+    /// Step 5: holds up the end of the move until the old gateways have removed their flows.
+    fn await_release<C: Cloud>(&mut self, input: &Input<'_, C>, decision: &mut Decision) {
+        let progress = &decision.progress;
+        let starting = decision
+            .transaction()
+            .filter(|due| due.ports().next().is_some());
+        if decision.is_leaving() && (starting.is_some() || progress.is_in_transit) {
+            self.release.add([input.id.clone()]);
+        } else if let Some(transaction) = starting {
+            let hosts = gate::read_hosts(input.cloud, transaction).into_iter();
+            self.release.add(hosts.filter(|host| host != input.id));
+        }
+
+        let is_blocked = matches!(decision.gate, GateStatus::Blocked(_));
+        let has_next_batch = progress.batch().is_some() && !is_blocked;
+        if !progress.is_settled() || has_next_batch {
+            return;
+        }
+        if let Some(pending) = self.release.check(input.cloud, input.now.monotonic) {
+            decision.requeue.within(pending.time_left);
+            decision.release = Some(pending);
+            decision.delay_end();
+        }
+    }
+
+    /// While the databases cannot be read, a batch may be on its way, so the stored state is kept
+    /// for a while. Then it is cleared: `Running` blocks rollouts, and a rollout may be what repairs
+    /// the connection.
+    fn await_databases<C: Cloud>(
+        &mut self,
+        input: &Input<'_, C>,
+        error: &PlanError,
+        decision: &mut Decision,
+    ) {
+        let now = input.now.monotonic;
+        let since = *self.unplanned_since.get_or_insert(now);
+        let time_left = time_until(since + CLAIM_TIMEOUT.get(), now);
+
+        self.ports.claims.restart_timeouts();
+        decision.error = Some(error.to_string());
+        decision.state = time_left.and(input.stored_state());
+        decision.requeue.within(time_left);
+    }
+}
+
+impl<C> Input<'_, C> {
+    /// Returns where the ports have to move in the node's current phase, if anywhere.
+    fn direction(&self) -> Option<Direction> {
+        use NodePhase::*;
+
+        let chassis_node = &self.node.chassis_node;
+        match chassis_node.phase() {
+            MovingTraffic | RemovingRows => Some(Direction::Away),
+            Pending | Active if chassis_node.spec.role == Role::None => Some(Direction::Away),
+            // A rollout is restarting the daemons, which a move would have to wait for.
+            Parked if self.parking == Some(ParkingCause::Rollout) => None,
+            // The ports that had no successor may have one now, and the CMS may have added others.
+            Parked if self.parking.is_some() => Some(Direction::Away),
+            Returning => Some(Direction::Back),
+            Pending | Active | Parked | ClearingFlag | Evacuated | Stopping | Deregistering
+            | Gone => None,
+        }
+    }
+
+    /// Ends a move that is no longer wanted after the batch that is on its way.
+    fn drop_unwanted_batch(&self, decision: &mut Decision) {
+        // The ports of a node that is about to be unparked would only have to come back.
+        let is_needless = decision.is_leaving() && self.is_parking_over();
+        let progress = &mut decision.progress;
+        if is_needless || self.has_failed_job() {
+            progress.transaction.take_if(|due| due.is_batch());
+        }
+        if is_needless && !progress.is_in_transit {
+            progress.status = PortStatus::Vacated;
+        }
+    }
+
+    fn stored_state(&self) -> Option<MoveState> {
+        self.node.chassis_node.lifecycle().placement.port_move
+    }
+
+    /// A drain whose Job has failed starts no further batch.
+    fn has_failed_job(&self) -> bool {
+        self.node.chassis_node.lifecycle().failure.is_some()
+    }
+
+    /// Whether the node stays a gateway, and at most its hold-down time keeps it parked.
+    fn is_parking_over(&self) -> bool {
+        let is_ending = matches!(self.parking, None | Some(ParkingCause::HoldDown));
+        is_ending && self.node.chassis_node.keeps_rows()
+    }
+
+    /// Whether this is a drain that must wait rather than leave ports without a gateway.
+    fn must_keep_last_gateway(&self) -> bool {
+        let chassis_node = &self.node.chassis_node;
+        let is_draining =
+            chassis_node.phase() == NodePhase::MovingTraffic && !chassis_node.keeps_rows();
+        let mut node = self.node.node.iter();
+        is_draining
+            && self.node.chassis.last_gateway() == LastGateway::Hold
+            && node.any(|node| !is_annotated(node, FORCE_DRAIN_ANNOTATION))
+    }
+
+    /// Whether no port is left to move, or the move is abandoned.
+    fn has_ended(&self, decision: &Decision) -> bool {
+        let chassis_node = &self.node.chassis_node;
+        let must_leave = self.parking.is_some() || !chassis_node.keeps_rows();
+        let turns_around = must_leave && chassis_node.phase() == NodePhase::Returning;
+        let is_complete = decision.error.is_none() && decision.progress.remaining.is_empty();
+        is_complete || turns_around || self.has_failed_job()
+    }
+
+    /// Groups ports in transit by the chassis that has to claim them.
+    fn group_by_destination(
+        &self,
+        decision: &Decision,
+        ports: &[String],
+    ) -> BTreeMap<SystemId, Vec<String>> {
+        let mut by_chassis: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for port in ports {
+            let chassis = match &decision.plan {
+                Some(plan) => plan.successors.get(port).and_then(|ids| ids.first()),
+                None => Some(self.id),
+            };
+            if let Some(chassis) = chassis {
+                let ports = by_chassis.entry(chassis.clone()).or_default();
+                ports.push(port.clone());
+            }
+        }
+        by_chassis
+    }
+}

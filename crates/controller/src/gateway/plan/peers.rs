@@ -1,0 +1,136 @@
+//! Whether another gateway can take ports. Pure.
+
+use std::collections::BTreeSet;
+
+use k8s_openapi::jiff::Timestamp;
+use ovn_chassis_api::conditions::node::UPLINKS_READY;
+use ovn_chassis_api::conditions::reported_age;
+use ovn_chassis_api::names::PARK_ANNOTATION;
+use ovn_chassis_api::{MoveState, NodePhase, ParkingCause, Role, UpdateStep};
+use ovn_chassis_runtime::k8s::nodes::{is_annotated, is_cordoned};
+
+use crate::gateway::cloud::AssessedNode;
+use crate::health::RESTART_GRACE_PERIOD;
+
+/// Whether another chassis can take gateway ports, in order of preference.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Availability {
+    /// It can take ports now. So can a chassis that this controller does not manage.
+    #[default]
+    Available,
+    /// It is cordoned, parked or already drained, or is itself waiting for this chassis. It gets a
+    /// port only from a drain, a stop or a failover, and only if no other chassis can take it.
+    LastResort,
+    /// It is being drained or rolled out, or is about to be unparked. Ports wait until that has
+    /// finished, unless they are cut off.
+    Busy,
+    /// It restarts, or computes flows. Ports wait for it, unless they are known to be cut off.
+    Restarting,
+    /// It has failed to claim ports. A drain cannot be undone, so it still sends its ports there if
+    /// no other chassis can take them.
+    Overdue,
+    /// It is not known to work. It gets only ports that are cut off, and keeps those it has.
+    Unknown,
+    /// It does not forward or does not follow, but OVN may still choose it.
+    Unhealthy,
+    /// OVN skips it.
+    Unregistered,
+}
+
+/// Another gateway chassis that is a candidate for some of the ports.
+#[derive(Clone, Debug, Default)]
+pub struct Peer {
+    pub availability: Availability,
+    /// The physical networks for which it has a bridge mapping.
+    pub networks: BTreeSet<String>,
+    /// Those on which it does not forward.
+    pub failed_networks: BTreeSet<String>,
+    /// It has failed recently, and has yet to work for its hold-down time.
+    pub is_in_hold_down: bool,
+    /// What is wrong with it, as `NODE: CAUSE`.
+    pub problem: Option<String>,
+}
+
+/// Returns whether a node can take gateway ports now. With `must_yield`, it has to take them even
+/// while it is moving its own.
+pub fn availability(
+    node: &AssessedNode,
+    has_lost_network: bool,
+    must_yield: bool,
+    now: Timestamp,
+) -> Availability {
+    let health = &node.health;
+    if health.is_restarting && !health.forwards.is_no() {
+        return Availability::Restarting;
+    }
+    if !health.works() && !health.is_new {
+        // The last report of a silent node may still be true.
+        let had_fault =
+            !health.is_current() && health.faults.iter().any(|f| f.type_ != UPLINKS_READY);
+        if had_fault || health.forwards.is_no() || health.follows.is_no() {
+            return Availability::Unhealthy;
+        }
+        return Availability::Unknown;
+    }
+
+    if health.stop.is_some() {
+        return Availability::Restarting;
+    }
+
+    let spec = &node.chassis_node.spec;
+    let placement = &node.chassis_node.lifecycle().placement;
+    let is_losing_role = spec.gateway && spec.role < Role::Gateway;
+    // A slot can be kept for a whole outage, so ports do not wait for one that is overdue.
+    let is_updating = spec.rollout_slot.as_ref().and_then(|slot| match slot.step {
+        UpdateStep::Staging => None,
+        UpdateStep::Parking => Some(true),
+        UpdateStep::ReplacingOVS | UpdateStep::ReplacingController | UpdateStep::Verifying => {
+            Some(reported_age(slot.step_time.0, now).unsigned_abs() < RESTART_GRACE_PERIOD.get())
+        }
+    });
+
+    match node.chassis_node.phase() {
+        NodePhase::MovingTraffic if must_yield => Availability::LastResort,
+        _ if is_losing_role || is_updating == Some(true) => Availability::Busy,
+        // If another client recreates its rows, they are removed again.
+        NodePhase::Evacuated => Availability::LastResort,
+        phase if phase.forbids_gateway_flag() => Availability::Busy,
+        _ if has_lost_network && node.chassis.fails_over() => Availability::LastResort,
+        _ if is_updating.is_some() || is_out_of_service(node) => Availability::LastResort,
+        NodePhase::Returning if placement.port_move == Some(MoveState::Blocked) => {
+            Availability::Available
+        }
+        phase if placement.parking.is_some() || !phase.is_steady() => Availability::Busy,
+        _ => Availability::Available,
+    }
+}
+
+/// The ports of a stopping chassis cannot wait for long, and not for a peer that waits for them.
+pub fn adjust_for_stop(node: &AssessedNode, peer: &mut Peer) {
+    let chassis_node = &node.chassis_node;
+    let is_in_hold_down = chassis_node.parking_cause() == Some(ParkingCause::HoldDown);
+    let is_parking = chassis_node.phase() == NodePhase::MovingTraffic;
+
+    if node.health.stop.is_some() || !chassis_node.keeps_rows() {
+        peer.availability = Availability::Unhealthy;
+        peer.problem = Some(node.format_cause("it is being stopped or drained too"));
+    } else if peer.availability == Availability::Busy && (is_in_hold_down || is_parking) {
+        peer.availability = Availability::LastResort;
+    }
+}
+
+/// Whether the node is parked or cordoned, and nobody can tell when that ends.
+fn is_out_of_service(node: &AssessedNode) -> bool {
+    let is_requested = |node: &_| is_cordoned(node) || is_annotated(node, PARK_ANNOTATION);
+    let cause = node.chassis_node.parking_cause();
+
+    node.node.as_deref().is_some_and(is_requested) || cause == Some(ParkingCause::FailedReturn)
+}
+
+/// Whether the node has failed recently, and its hold-down time is running or about to start.
+pub fn is_resting(node: &AssessedNode, now: Timestamp) -> bool {
+    let placement = &node.chassis_node.lifecycle().placement;
+    let mut parking = placement.parking.iter();
+    let will_rest = node.health.works() || node.health.is_restarting;
+    placement.hold_down.is_some() && will_rest && parking.any(|parking| !parking.has_rested(now))
+}
