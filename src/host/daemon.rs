@@ -113,7 +113,10 @@ impl Daemon {
         }
 
         let shared = dirs.with_shared_run_directory();
-        self.call(&shared, command, timeout).await.or(reply)
+        match self.call(&shared, command, timeout).await {
+            Err(AppctlError::Connect(_)) => reply,
+            other => other,
+        }
     }
 
     /// Returns the arguments that run the daemon in the foreground, logging to the console.

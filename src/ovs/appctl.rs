@@ -3,6 +3,7 @@
 //! It speaks the protocol of `ovs-appctl`: JSON-RPC 1.0 with one request and one reply per
 //! connection. Frequent calls use it because spawning a process is expensive on a busy node.
 
+use std::io::ErrorKind;
 use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -132,9 +133,12 @@ async fn call(
 ) -> Result<Value, AppctlError> {
     let path = socket.display();
     let exchange = async {
-        let stream = UnixStream::connect(socket)
-            .await
-            .map_err(|error| AppctlError::Connect(format!("{path}: {error}")))?;
+        let stream = UnixStream::connect(socket).await;
+        let stream = stream.map_err(|error| match error.kind() {
+            // The daemon listens, but has been busy for so long that its backlog is full.
+            ErrorKind::WouldBlock => AppctlError::NoReply(format!("{path} accepts no connection")),
+            _ => AppctlError::Connect(format!("{path}: {error}")),
+        })?;
 
         match round_trip(stream, command, params).await {
             Ok(Ok(result)) => Ok(result),

@@ -13,7 +13,7 @@ use test_support::world::DEFAULT_TIMEOUT;
 #[test]
 fn reconnects_to_local_database() {
     let mut fixture = Fixture::applied("agent-db-restart");
-    fixture.wait_condition("OVSReady", "False/NotResponding");
+    fixture.wait_condition("OVSReady", "False/NotRunning");
     let before = fixture.chassis_node();
     fixture.restart_database();
     fixture.assert_status_unchanged(&before);
@@ -82,7 +82,7 @@ fn repairs_without_api_server() {
 #[test]
 fn reports_southbound_outage() {
     let mut fixture = Fixture::applied("agent-sb-outage");
-    fixture.wait_condition("ControllerReady", "False/NotResponding");
+    fixture.wait_condition("ControllerReady", "False/NotRunning");
     let world = &mut fixture.world;
     world
         .nodes

@@ -117,8 +117,8 @@ pub struct Assessment {
     pub follows: Answer,
     /// It does not follow for a reason that ends within [`RESTART_GRACE_PERIOD`].
     pub is_restarting: bool,
-    /// Its daemons have no failure other than that they do not respond, and no other gateway has
-    /// lost its BFD session with it.
+    /// It is a gateway whose daemons run, and have no failure other than that they do not respond.
+    /// The other gateways have not lost their BFD sessions with it.
     pub is_busy: bool,
     /// Set while a preStop hook is about to stop its switch.
     pub stop: Option<StopKind>,
@@ -293,7 +293,9 @@ impl<'a> Evidence<'a> {
                 | NodeReason::InterfaceError,
             ) => true,
             // An outage of the Southbound database does not cause this.
-            Some(NodeReason::NotResponding) => self.age(failure.last_transition_time.0) >= period,
+            Some(NodeReason::NotRunning | NodeReason::NotResponding) => {
+                self.age(failure.last_transition_time.0) >= period
+            }
             _ => self.has_lasted(failure, period),
         }
     }
@@ -345,7 +347,9 @@ impl<'a> Evidence<'a> {
             && self.is_lasting(failure)
         {
             return match NodeReason::of(failure) {
-                Some(NodeReason::FlowRestoreOverdue) => Answer::No(quote(failure)),
+                Some(NodeReason::FlowRestoreOverdue | NodeReason::NotRunning) => {
+                    Answer::No(quote(failure))
+                }
                 Some(NodeReason::NotResponding) if !self.is_seen_by_peers() => {
                     Answer::No(quote(failure))
                 }

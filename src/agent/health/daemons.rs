@@ -5,9 +5,19 @@ use ovn_chassis_api::reason::NodeReason;
 
 use super::peers::find_own_errors;
 use crate::agent::apply::record::Record;
+use crate::agent::observe::probe::ProbeError;
 use crate::agent::observe::snapshot::Snapshot;
 use crate::agent::verdict::Verdict;
 use crate::host::warm_restart::Phase;
+use crate::ovs::appctl::AppctlError;
+
+/// A daemon that listens but does not answer may only be busy.
+fn name_reason(error: &ProbeError) -> NodeReason {
+    match error {
+        ProbeError::Request(AppctlError::Connect(_)) => NodeReason::NotRunning,
+        _ => NodeReason::NotResponding,
+    }
+}
 
 pub(super) fn ovs_ready(snapshot: &Snapshot, record: Option<&Record>) -> Verdict {
     let Some(database) = snapshot.database() else {
@@ -27,7 +37,7 @@ pub(super) fn ovs_ready(snapshot: &Snapshot, record: Option<&Record>) -> Verdict
         Err(error) => {
             let hint = snapshot.mode.socket_hint("--ovs-rundir");
             let message = format!("ovs-vswitchd is not responding: {error}{hint}");
-            return Verdict::new(false, NodeReason::NotResponding, message);
+            return Verdict::new(false, name_reason(error), message);
         }
     };
 
@@ -94,7 +104,7 @@ pub(super) fn controller_ready(snapshot: &Snapshot) -> Verdict {
         Err(error) => {
             let hint = snapshot.mode.socket_hint("--ovn-rundir");
             let message = format!("ovn-controller is not responding: {error}{hint}");
-            return Verdict::new(false, NodeReason::NotResponding, message);
+            return Verdict::new(false, name_reason(error), message);
         }
     };
     if status != "connected" {

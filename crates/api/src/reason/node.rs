@@ -38,6 +38,7 @@ pub enum NodeReason {
     DatabaseNotFound,
     ForeignOpenVSwitch,
     /// The daemon does not answer on its control socket. Also of `ControllerReady`.
+    NotRunning,
     NotResponding,
     /// A restarted ovs-vswitchd is waiting for its flows to be restored.
     FlowRestoreWait,

@@ -121,7 +121,12 @@ fn broken_destination_does_not_affect_another(#[case] connects: bool) {
     old.namespace
         .sh("sysctl net.ipv4.tcp_wmem='4096 4096 4096'");
     old.seed(old.zone, [(1, 1)]);
-    old.seed(old.other_zone, (1..=2000).map(|port| (port, port)));
+    for first in (1..2000).step_by(500) {
+        old.seed(
+            old.other_zone,
+            (first..first + 500).map(|port| (port, port)),
+        );
+    }
     let broken = old.offer_with(&new, |transfer| {
         transfer.zones = [OTHER_ZONE.to_owned()].into();
     });

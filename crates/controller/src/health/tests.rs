@@ -29,6 +29,7 @@ const UPLINK_DOWN: &str = "UplinksReady False UplinkDown";
 #[case::kernel_keeps_flows(&["OVSReady False FlowRestoreWait"], 59, "yes restarting")]
 #[case::no_flows(&["OVSReady False FlowRestoreOverdue"], 0, "no no")]
 #[case::old_flows(&["ControllerReady False FlowsOverdue"], 0, "yes no")]
+#[case::no_vswitchd(&["OVSReady False NotRunning"], 90, "no no")]
 #[case::no_database(&["OVSReady False DatabaseUnreachable"], 90, "unknown no")]
 #[case::broken_interface(&["OVSReady False InterfaceError"], 90, "unknown yes")]
 #[case::no_tunnels(&["TunnelsReady False BFDSessionsDown"], 0, "no yes")]

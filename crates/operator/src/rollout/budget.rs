@@ -149,7 +149,12 @@ impl<'a> Budget<'a> {
             return Decision::Withhold;
         }
         if is_desired && tally.is_paused() {
-            return Decision::Pause;
+            // Ports whose successor is broken stay, and would not leave once it has recovered.
+            let ports = slot.park.then(|| self.gateway_ports(node)).flatten();
+            return match ports.is_some_and(|ports| !ports.faults.is_empty()) {
+                true => Decision::Withhold,
+                false => Decision::Pause,
+            };
         }
         let obstacle = self.find_obstacle(node, slot.change, &slot.revision, slot.step);
         obstacle.unwrap_or_default()

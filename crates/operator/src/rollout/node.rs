@@ -123,7 +123,7 @@ impl RolloutNode {
             restarts_in_place: may_move && survey.find_obstacle(&assessed).is_some(),
             // A node that does not follow anyway loses nothing by a handover, which may be the cure.
             awaits_move: survey.is_moving && assessed.health.follows.is_yes(),
-            is_busy_with_move: survey.is_moving && assessed.health.is_busy,
+            is_busy_with_move: survey.has_recent_move && assessed.health.is_busy && !is_parked,
             rejection: None,
             assessed,
         }

@@ -81,7 +81,9 @@ fn judge_record(
     }
 
     // The node still pauses the rollout, because it may turn out to hang.
-    let is_excused = goal.is_outage || node.is_busy_with_move;
+    let mut faults = node.assessed.health.faults.iter();
+    let is_slow = node.is_busy_with_move && faults.all(|fault| fault.age < WATCH_PERIOD);
+    let is_excused = goal.is_outage || is_slow;
     if !is_judged || is_excused || !is_suspect(&record, node, goal, change) {
         record.broken_since = None;
     } else if exceeds_restart(record.broken_since.get_or_insert(Time(now)).0, now) {

@@ -28,6 +28,10 @@ impl Simulation {
         self.world.machines[node].chassis_node.phase()
     }
 
+    fn is_updated(&self, node: usize) -> bool {
+        self.world.machines[node].pods[0].uid == self.world.pod_revision
+    }
+
     fn failed_tunnels(&self) -> Vec<String> {
         let tunnels = self.world.chassis.status_or_default().failed_tunnels.iter();
         tunnels.map(|tunnel| tunnel.describe()).collect()
@@ -348,7 +352,23 @@ fn busy_switch_does_not_end_its_return() {
     assert_eq!(simulation.host(), Some(0));
 }
 
-/// The gateway that was updated first is the successor of the second.
+/// Runs a rollout until the second gateway is moving its ports to the first, and returns both.
+fn roll_until_second_move() -> (Simulation, usize, usize) {
+    let mut simulation = Simulation::with_ports(&[&[0, 1][..], &[1, 0]].repeat(40));
+    simulation.wait(1);
+    simulation.apply(&Event::Rollout);
+    loop {
+        assert!(simulation.world.second < FOREVER);
+        simulation.wait(1);
+        for (first, second) in [(0, 1), (1, 0)] {
+            if simulation.is_updated(first) && simulation.phase(second) == NodePhase::MovingTraffic
+            {
+                return (simulation, first, second);
+            }
+        }
+    }
+}
+
 #[rstest]
 #[case::ovn_controller(Fault::Hung, 22)]
 #[case::switch(Fault::BusySwitch, 60)]
@@ -356,30 +376,31 @@ fn busy_successor_does_not_reverse_the_move_of_a_rollout(
     #[case] fault: Fault,
     #[case] seconds: i64,
 ) {
-    let mut simulation = Simulation::with_ports(&[&[0, 1][..], &[1, 0]].repeat(40));
-    simulation.wait(1);
-    simulation.apply(&Event::Rollout);
-    let is_updated = |simulation: &Simulation, node: usize| {
-        simulation.world.machines[node].pods[0].uid == simulation.world.pod_revision
-    };
-    let (first, second) = loop {
-        assert!(simulation.world.second < FOREVER);
-        simulation.wait(1);
-        let mut pairs = [(0, 1), (1, 0)].into_iter();
-        if let Some(pair) = pairs.find(|(first, second)| {
-            is_updated(&simulation, *first) && simulation.phase(*second) == NodePhase::MovingTraffic
-        }) {
-            break pair;
-        }
-    };
-
+    let (mut simulation, first, second) = roll_until_second_move();
     simulation.apply(&Event::Fail(first, fault, seconds));
     for _ in 0..seconds {
         simulation.wait(1);
         assert_eq!(simulation.phase(second), NodePhase::MovingTraffic);
     }
     simulation.wait(60);
-    assert!(is_updated(&simulation, second));
+    assert!(simulation.is_updated(second));
+}
+
+#[rstest]
+#[case::long_stall(Fault::BusySwitch, 160)]
+#[case::uplink(Fault::Uplink, 30)]
+fn rollout_moves_all_ports_once_the_successor_has_recovered(
+    #[case] fault: Fault,
+    #[case] seconds: i64,
+) {
+    let (mut simulation, first, second) = roll_until_second_move();
+    simulation.apply(&Event::Fail(first, fault, seconds));
+    while simulation.world.machines[second].restarting_since.is_none() {
+        assert!(simulation.world.second < FOREVER, "the rollout has stopped");
+        simulation.wait(1);
+        let is_handing_over = simulation.world.machines[second].is_handing_over();
+        assert!(!is_handing_over || simulation.count_ports(second) == 0);
+    }
 }
 
 /// The second batch has one port for node 1, which is busy, and one for node 2, which is broken.
@@ -396,13 +417,15 @@ fn each_successor_of_a_batch_has_its_own_timeout() {
     assert_eq!(simulation.world.choice(1), Some(1));
 }
 
-#[test]
-fn gateway_that_stays_busy_is_passed_over() {
+#[rstest]
+#[case::stays_busy(Fault::Hung, 95)]
+#[case::has_exited(Fault::Crashed, 25)]
+fn gateway_that_cannot_claim_is_passed_over(#[case] fault: Fault, #[case] seconds: i64) {
     let mut simulation = Simulation::with_ports(&[&[0, 1, 2]]);
     simulation.apply(&Event::Ask(0, Request::Park));
     simulation.wait_for_batch(0, 1);
-    simulation.apply(&Event::Fail(1, Fault::Hung, FOREVER));
-    simulation.wait(95);
+    simulation.apply(&Event::Fail(1, fault, FOREVER));
+    simulation.wait(seconds);
     assert_eq!(simulation.host(), Some(2));
 }
 
@@ -435,9 +458,11 @@ fn gateway_announces_the_ports_that_move_to_it() {
     }
 }
 
-#[test]
-fn move_ends_once_the_old_gateway_has_recomputed_its_flows() {
-    let mut simulation = Simulation::with_ports(&[&[0, 1, 2][..]; 30]);
+#[rstest]
+fn move_ends_once_the_old_gateway_has_recomputed_its_flows(
+    #[values(false, true)] changes_leader: bool,
+) {
+    let mut simulation = Simulation::with_ports(&[&[0, 1, 2][..]; 10]);
     simulation.apply(&Event::Lag(0, 3));
     simulation.apply(&Event::Lag(1, 3));
     for (request, phase, old) in [
@@ -445,6 +470,10 @@ fn move_ends_once_the_old_gateway_has_recomputed_its_flows() {
         (Request::Release, NodePhase::Active, 1),
     ] {
         simulation.apply(&Event::Ask(0, request));
+        if changes_leader {
+            simulation.wait_for_batch(9, 1 - old);
+            simulation.apply(&Event::NewLeader);
+        }
         while simulation.phase(0) != phase {
             assert!(simulation.world.second < FOREVER);
             simulation.wait(1);
@@ -455,7 +484,7 @@ fn move_ends_once_the_old_gateway_has_recomputed_its_flows() {
         assert_eq!(recomputed, node.lifecycle().barrier, "{request:?}");
     }
     let bystander = simulation.world.machines[2].chassis_node.lifecycle();
-    assert_eq!(bystander.recompute_barrier, None);
+    assert_eq!(bystander.recompute_barrier.is_some(), changes_leader);
 }
 
 /// Each restart begins before the successor has passed its barrier.

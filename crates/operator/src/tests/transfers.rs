@@ -277,6 +277,37 @@ fn old_gateway_keeps_the_entries_of_a_router_with_another_port_on_it() {
 }
 
 #[test]
+fn old_gateway_stops_deleting_if_the_port_comes_back() {
+    let is_deleting = |simulation: &Simulation| {
+        let node = &simulation.world.machines[0].chassis_node;
+        let mut transfers = node.lifecycle().transfers.iter();
+        transfers.any(|transfer| transfer.action == TransferAction::SendAndDelete)
+    };
+    let mut simulation = Simulation::with_ports(&[&[0, 1]]).with_transfers();
+    simulation.connections.duration = 20;
+    simulation.park_until_first_batch();
+    simulation.wait(2);
+    assert!(is_deleting(&simulation));
+
+    simulation.apply(&Event::Fail(1, Fault::Uplink, 3600));
+    simulation.wait(3);
+    assert_eq!(simulation.count_ports(0), 1);
+    assert!(!is_deleting(&simulation));
+}
+
+#[test]
+fn batch_gets_another_copy_if_its_successor_changes() {
+    let mut simulation = Simulation::with_ports(&[&[0, 1, 2]]).with_transfers();
+    simulation.connections.duration = 10;
+    simulation.apply(&Event::Ask(0, Request::Park));
+    simulation.wait(4);
+    simulation.apply(&Event::Ask(1, Request::Cordon));
+
+    simulation.wait_for_batch(0, 2);
+    assert_ne!(simulation.connections.count_on(2), 0);
+}
+
+#[test]
 fn first_pass_counts_without_a_second() {
     let mut simulation = Simulation::with_ports(&[&[0, 1]]).with_transfers();
     simulation.park_until_first_batch();

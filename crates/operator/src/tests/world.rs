@@ -68,8 +68,10 @@ pub enum Fault {
     Interface,
     /// The main thread of ovs-vswitchd is blocked, but BFD works. Only in fixed histories.
     BusySwitch,
-    /// ovs-vswitchd has exited. Only in fixed histories.
+    /// All of its threads are blocked. Only in fixed histories.
     DeadSwitch,
+    /// ovn-controller has exited. Only in fixed histories.
+    Crashed,
 }
 
 pub const FAULTS: [Fault; 14] = {
@@ -214,7 +216,13 @@ impl Machine {
     }
 
     pub fn follows(&self) -> bool {
-        let faults = [Fault::Power, Fault::NoFlows, Fault::Hung, Fault::Paused];
+        let faults = [
+            Fault::Power,
+            Fault::NoFlows,
+            Fault::Hung,
+            Fault::Paused,
+            Fault::Crashed,
+        ];
         !self.has(&faults) && self.restarting_since.is_none()
     }
 
@@ -374,8 +382,8 @@ impl Machine {
     fn run_agent(&mut self, second: i64) -> bool {
         let node = &self.chassis_node;
         let barrier = node.lifecycle().barrier.unwrap_or(0);
-        let is_idle =
-            !self.has(&[Fault::Hung, Fault::BusySwitch]) && self.restarting_since.is_none();
+        let is_idle = !self.has(&[Fault::Hung, Fault::BusySwitch, Fault::Crashed])
+            && self.restarting_since.is_none();
         let is_current = self.answers.0 || self.probe != Some(ProbeState::Answered);
         let passes_barrier = barrier != node.passed_barrier() && is_idle && is_current;
         if passes_barrier {
@@ -428,7 +436,7 @@ impl Machine {
             ),
             (
                 types::CONTROLLER_READY,
-                failure(Fault::Hung, "NotResponding"),
+                failure(Fault::Hung, "NotResponding").or(failure(Fault::Crashed, "NotRunning")),
             ),
             (
                 types::UPLINKS_READY,

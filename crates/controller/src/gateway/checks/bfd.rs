@@ -1,9 +1,8 @@
-//! Tells a busy `ovs-vswitchd` from a dead one, by what other gateways see of it. Pure.
+//! Tells a busy `ovs-vswitchd` from one that hangs, by what other gateways see of it. Pure.
 //!
 //! Its main thread serves the control socket, and can be blocked for minutes, for example by flushes
 //! of conntrack zones. Its other threads keep forwarding packets and sending BFD meanwhile.
 
-use ovn_chassis_api::MAX_UNREACHABLE_PEERS;
 use ovn_chassis_api::ids::SystemId;
 
 use crate::gateway::cloud::{AssessedNode, Cloud};
@@ -29,11 +28,7 @@ pub fn has_lost_sessions(cloud: &impl Cloud, node: &AssessedNode, id: &SystemId)
     !peers.is_empty() && !peers.iter().any(|peer| sees(peer, id))
 }
 
-/// A list that is full may lack the chassis for that reason.
 fn sees(peer: &AssessedNode, id: &SystemId) -> bool {
-    let unreachable = peer.chassis_node.unreachable_peers();
-    let is_listed = unreachable
-        .iter()
-        .any(|other| other.system_id == id.as_str());
-    !is_listed && unreachable.len() < MAX_UNREACHABLE_PEERS
+    let mut unreachable = peer.chassis_node.unreachable_peers().iter();
+    unreachable.all(|other| other.system_id != id.as_str())
 }

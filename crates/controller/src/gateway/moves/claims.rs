@@ -14,7 +14,7 @@ use ovn_chassis_runtime::ops::PolicyTimer;
 use crate::gateway::barrier::Barrier;
 use crate::gateway::cloud::Cloud;
 use crate::gateway::wait::time_until;
-use crate::health::RESTART_GRACE_PERIOD;
+use crate::health::{DaemonState, RESTART_GRACE_PERIOD};
 
 /// How long an idle gateway may take to claim a port. It also limits the other waits for one reaction
 /// of OVN: for ovn-northd, for the flows of a batch, for their removal, and for a database to return.
@@ -117,8 +117,8 @@ impl Claims {
         ClaimStatus::Complete
     }
 
-    /// Returns the time by which a gateway must have claimed its late ports, or `None` if it is not
-    /// known to have been idle. See [`Barrier::check`] for `unasked`.
+    /// Returns the time by which a gateway must have claimed its late ports, or `None` if it may
+    /// still be busy. See [`Barrier::check`] for `unasked`.
     pub fn find_deadline(
         &mut self,
         cloud: &impl Cloud,
@@ -127,7 +127,11 @@ impl Claims {
         now: Instant,
     ) -> Option<Instant> {
         let node = cloud.node(id)?;
-        if !self.barrier.check(id, &node.chassis_node, unasked) {
+        let health = &node.health;
+        // An ovn-controller that has exited or lost its connection passes no barrier.
+        let is_down =
+            health.is_current() && health.controller != DaemonState::Ready && !health.is_busy;
+        if !is_down && !self.barrier.check(id, &node.chassis_node, unasked) {
             return None;
         }
         // Its claim may still be on its way through the Southbound database.

@@ -16,10 +16,10 @@ use std::collections::BTreeSet;
 use std::iter::once;
 use std::time::{Duration, Instant};
 
-use ovn_chassis_api::MoveState;
 use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::lists::{MAX_QUOTE_BYTES, format_name_list, truncate_text};
 use ovn_chassis_api::names::{PARK_ANNOTATION, PARK_FORCED};
+use ovn_chassis_api::{MoveState, NodePhase, ParkingCause};
 
 use super::transaction::{Direction, Transaction};
 use crate::gateway::barrier::Barrier;
@@ -37,6 +37,8 @@ const IDLE_WAIT_LIMIT: Duration = Duration::from_secs(120);
 pub struct Survey {
     /// Gateway ports are moving, so no handover may start.
     pub is_moving: bool,
+    /// A move has begun, or a rollout has just completed one. Its gateways may be busy with it.
+    pub has_recent_move: bool,
     /// The nodes that do not follow for now.
     pub restarting: Vec<String>,
     /// The nodes that the version pin has paused.
@@ -51,6 +53,10 @@ impl Survey {
         for node in nodes {
             let state = node.chassis_node.lifecycle().placement.port_move;
             survey.is_moving |= state == Some(MoveState::Running);
+            survey.has_recent_move |= match node.chassis_node.phase() {
+                NodePhase::MovingTraffic | NodePhase::Returning => true,
+                _ => node.chassis_node.parking_cause() == Some(ParkingCause::Rollout),
+            };
 
             let names = match &node.health {
                 health if health.is_paused => &mut survey.paused,

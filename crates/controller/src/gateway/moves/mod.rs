@@ -26,7 +26,7 @@ pub mod release;
 pub mod transaction;
 pub mod transfers;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use ovn_chassis_api::ids::SystemId;
@@ -66,6 +66,8 @@ pub struct Move {
     pub gate: Gate,
     transfers: Transfers,
     release: Release,
+    /// False until this leader's first complete decision.
+    has_planned: bool,
     /// Since when the move cannot be planned.
     unplanned_since: Option<Instant>,
 }
@@ -91,6 +93,7 @@ impl Move {
                 self.check_gate(input, &mut decision);
                 self.await_transfers(input, &mut decision);
                 self.await_release(input, &mut decision);
+                self.has_planned = true;
             }
             Err(error) => self.await_databases(input, &error, &mut decision),
         }
@@ -255,27 +258,50 @@ impl Move {
 
     /// Step 5: holds up the end of the move until the old gateways have removed their flows.
     fn await_release<C: Cloud>(&mut self, input: &Input<'_, C>, decision: &mut Decision) {
-        let progress = &decision.progress;
-        let starting = decision
-            .transaction()
-            .filter(|due| due.ports().next().is_some());
-        if decision.is_leaving() && (starting.is_some() || progress.is_in_transit) {
-            self.release.add([input.id.clone()]);
-        } else if let Some(transaction) = starting {
-            let hosts = gate::read_hosts(input.cloud, transaction).into_iter();
-            self.release.add(hosts.filter(|host| host != input.id));
-        }
+        let old_gateways = self.find_old_gateways(input, decision);
+        self.release.add(old_gateways);
 
         let is_blocked = matches!(decision.gate, GateStatus::Blocked(_));
-        let has_next_batch = progress.batch().is_some() && !is_blocked;
-        if !progress.is_settled() || has_next_batch {
+        let has_next_batch = decision.progress.batch().is_some() && !is_blocked;
+        let awaits_successor = decision.plan.iter().any(|plan| !plan.busy.is_empty());
+        if !decision.progress.is_settled() || has_next_batch || awaits_successor {
             return;
         }
         if let Some(pending) = self.release.check(input.cloud, input.now.monotonic) {
             decision.requeue.within(pending.time_left);
             decision.release = Some(pending);
+            // This tells a new leader that the move has not ended.
+            decision.state = decision.state.or(input.stored_state());
             decision.delay_end();
         }
+    }
+
+    /// Returns the gateways that ports are leaving.
+    fn find_old_gateways<C: Cloud>(
+        &self,
+        input: &Input<'_, C>,
+        decision: &Decision,
+    ) -> BTreeSet<SystemId> {
+        let Input { cloud, id, .. } = *input;
+        let is_inherited = !self.has_planned && input.stored_state().is_some();
+        let starting = decision
+            .transaction()
+            .filter(|due| due.ports().next().is_some());
+
+        if decision.is_leaving() {
+            let has_left = is_inherited || starting.is_some() || decision.progress.is_in_transit;
+            return BTreeSet::from_iter(has_left.then(|| id.clone()));
+        }
+        if is_inherited {
+            // The previous leader may have taken ports from any of them.
+            return cloud
+                .northbound(|index| index.peers_of(id))
+                .unwrap_or_default();
+        }
+        let hosts = starting.map(|transaction| gate::read_hosts(cloud, transaction));
+        let mut hosts = hosts.unwrap_or_default();
+        hosts.remove(id);
+        hosts
     }
 
     /// While the databases cannot be read, a batch may be on its way, so the stored state is kept

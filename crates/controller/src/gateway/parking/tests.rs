@@ -100,7 +100,7 @@ fn request_hides_other_causes(#[case] conditions: &[&str], #[case] next: Option<
 #[case::no_evidence(&[], true, false)]
 #[case::slow_to_claim(&[HUNG], true, false)]
 #[case::sessions_lost(&[SESSIONS_LOST], true, true)]
-#[case::vswitchd_crashed(&["OVSReady False NotResponding"], true, true)]
+#[case::vswitchd_crashed(&["OVSReady False NotRunning"], true, true)]
 #[case::nothing_moved(&[SESSIONS_LOST], false, false)]
 fn displaced_ports_need_evidence_from_the_node(
     #[case] conditions: &[&str],

@@ -30,7 +30,7 @@ use ovn_chassis_api::{
 
 pub use self::pass::Assignment;
 use self::pass::{Outcome, Pass};
-use self::routes::Route;
+use self::routes::{Route, Routers};
 use self::summary::Summary;
 use super::gate::GateStatus;
 use super::ports::Progress;
@@ -78,6 +78,8 @@ pub enum Wait {
 struct Batch {
     /// Its ports, and where they were.
     hosts: Hosts,
+    /// Where the first copy has gone.
+    routers: Routers,
     first_results: BTreeMap<Route, TransferResult>,
 }
 
@@ -116,7 +118,7 @@ impl Transfers {
             if let Some(wait) = self.poll_pass(cloud, input, progress) {
                 return Some(wait);
             }
-            if self.may_next_move(input, progress) {
+            if self.may_next_move(cloud, input, progress) {
                 self.let_next_move(cloud, progress);
                 return None;
             }
@@ -161,6 +163,7 @@ impl Transfers {
             // After a failover, a first copy would replace entries that are in use.
             pass.cancel_first_copies();
         }
+        pass.cancel_unsafe_deletions(cloud);
         if let Some(time_left) = pass.poll(cloud, input.now.monotonic) {
             let assignments = pass.plan_assignments(cloud);
             self.pass = Some(pass);
@@ -169,7 +172,7 @@ impl Transfers {
 
         let duration = pass.age(input.now.monotonic);
         let outcomes = pass.into_outcomes();
-        let is_outdated = self.next.is_some() && !input.is_gate_open();
+        let is_outdated = self.is_next_outdated(cloud, input, progress);
         if is_outdated || outcomes.iter().any(|copy| has_broken_off(&copy.result)) {
             self.lost_time += duration;
         }
@@ -203,10 +206,27 @@ impl Transfers {
         }
     }
 
-    /// Whether the batch that is due has a first copy that is fresh, or no time for another.
-    fn may_next_move(&self, input: Input<'_>, progress: &Progress) -> bool {
-        let is_usable = input.is_gate_open() || self.time_left().is_zero();
-        is_usable && self.is_next_due(progress)
+    /// Whether the first copy of [`Self::next`] is outdated: its batch has to wait again, or goes to
+    /// other gateways now.
+    fn is_next_outdated(&self, cloud: &impl Cloud, input: Input<'_>, progress: &Progress) -> bool {
+        let Some((next, due)) = self.next.as_ref().zip(progress.batch()) else {
+            return false;
+        };
+        let is_copied = |(route, routers): (&Route, &BTreeSet<String>)| {
+            let copied = next.routers.get(route);
+            copied.is_some_and(|copied| routers.is_subset(copied))
+        };
+        !input.is_gate_open()
+            || !routes::predict(cloud, &next.hosts, due)
+                .iter()
+                .all(is_copied)
+    }
+
+    /// Whether the batch that is due has a current first copy, or no time is left for another.
+    fn may_next_move(&self, cloud: &impl Cloud, input: Input<'_>, progress: &Progress) -> bool {
+        let is_usable =
+            || self.time_left().is_zero() || !self.is_next_outdated(cloud, input, progress);
+        self.is_next_due(progress) && is_usable()
     }
 
     /// Reduces the batch that is due to the ports that were copied, and reports that copy's problems.
@@ -239,11 +259,13 @@ impl Transfers {
         let mut pass = Pass::new(input.id, input.now, self.time_left().max(MIN_TIMEOUT));
         self.add_second_copies(cloud, &mut pass);
         if let Some(due) = due {
+            let hosts = routes::read_hosts(cloud, due);
             let mut next = Batch {
-                hosts: routes::read_hosts(cloud, due),
-                ..Batch::default()
+                routers: routes::predict(cloud, &hosts, due),
+                hosts,
+                first_results: BTreeMap::new(),
             };
-            for (route, routers) in routes::predict(cloud, &next.hosts, due) {
+            for (route, routers) in next.routers.clone() {
                 match self.find_lasting_failure(&route) {
                     Some(result) => _ = next.first_results.insert(route, result.clone()),
                     None => pass.add_first_copy(cloud, route, routers),
@@ -260,8 +282,10 @@ impl Transfers {
         };
         let moved = routes::observe(cloud, &previous.hosts);
         if !moved.is_empty() && !self.time_left().is_zero() {
-            // Each batch tries again.
-            self.failures.clear();
+            // Each batch makes one more attempt.
+            for failures in self.failures.values_mut() {
+                failures.count = failures.count.min(MAX_FAILURES - 1);
+            }
         }
 
         for (route, routers) in moved {

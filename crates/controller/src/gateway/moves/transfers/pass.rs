@@ -12,7 +12,7 @@ use ovn_chassis_api::{
     OVNChassisNode, TRANSFER_ID_LENGTH, TransferAction, TransferProblem, TransferResult,
 };
 
-use super::routes::Route;
+use super::routes::{Route, hosts_any};
 use crate::gateway::cloud::{Cloud, Now};
 use crate::gateway::wait::time_until;
 
@@ -51,6 +51,7 @@ pub struct Pass {
     start: Now,
     timeout: Duration,
     transfers: Vec<Transfer>,
+    has_cancelled: bool,
 }
 
 impl Pass {
@@ -60,6 +61,7 @@ impl Pass {
             start,
             timeout,
             transfers: Vec::new(),
+            has_cancelled: false,
         }
     }
 
@@ -155,15 +157,34 @@ impl Pass {
             transfer.poll(cloud, time_left.is_none());
         }
         let is_running = self.transfers.iter().any(|transfer| transfer.is_running);
-        time_left.filter(|_| is_running)
+        let is_withdrawing = self.has_cancelled && !self.plan_assignments(cloud).is_empty();
+        time_left.filter(|_| is_running || is_withdrawing)
     }
 
     /// Ends and withdraws the first copies that have no result yet.
     pub fn cancel_first_copies(&mut self) {
+        self.cancel(|outcome, _| outcome.is_first);
+    }
+
+    /// Ends and withdraws the copies that delete the entries of a router that has come back.
+    pub fn cancel_unsafe_deletions(&mut self, cloud: &impl Cloud) {
+        self.cancel(|outcome, sending| {
+            let routers = BTreeSet::from_iter(sending.routers.iter().cloned());
+            sending.action == TransferAction::SendAndDelete
+                && hosts_any(cloud, &outcome.route.source, &routers)
+        });
+    }
+
+    /// `is_selected` gets the source's end of each transfer that is running.
+    fn cancel(&mut self, is_selected: impl Fn(&Outcome, &ConnectionTransfer) -> bool) {
         for transfer in &mut self.transfers {
-            if transfer.is_running && transfer.outcome.is_first {
+            if let Some([sending, _]) = &transfer.ends
+                && transfer.is_running
+                && is_selected(&transfer.outcome, sending)
+            {
                 transfer.time_out();
                 transfer.ends = None;
+                self.has_cancelled = true;
             }
         }
     }
