@@ -3,27 +3,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::time::Duration;
 
 use anyhow::Context;
-use ovn_chassis_api::{Announcement, OVNChassisNode};
+use ovn_chassis_api::{ANNOUNCEMENT_LIFETIME, Announcement, OVNChassisNode};
 use ovn_chassis_ovsdb::{Condition, Operation, Outcome, Replica, View};
 use ovn_chassis_runtime::k8s::{Cache, ObjectKey};
 use ovn_chassis_runtime::ops::format_error_chain;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::gateway_probe::Mac;
 use crate::ovs::appctl::transact;
 use crate::ovs::datapath::integration_bridge;
 use crate::ovs::openflow::{Switch, fetch_bridges};
 use crate::ovs::rundir::RunDirs;
 
-/// An announcement that takes longer is of no use, because OVN has sent its own by then.
-const TIMEOUT: Duration = Duration::from_secs(2);
 /// A larger burst can overflow the socket of the userspace datapath.
 const MAX_BURST: usize = 50;
 
-const BROADCAST: [u8; 6] = [0xff; 6];
+const BROADCAST: Mac = [0xff; 6];
 const ETHERTYPE_VLAN: [u8; 2] = [0x81, 0x00];
 const ETHERTYPE_RARP: [u8; 2] = [0x80, 0x35];
 /// Ethernet, IPv4, the lengths of their addresses, and "request reverse" (RFC 903).
@@ -104,10 +102,10 @@ fn find_patch_port(replica: &Replica, localnet_port: &str) -> Option<PatchPort> 
 /// The frames enter the provider bridge through the patch port, like those of the router. The bridge
 /// has learned these addresses on its uplink, and would otherwise drop the traffic that arrives.
 async fn send(dirs: &RunDirs, port: &PatchPort, frames: &[Vec<u8>]) -> anyhow::Result<()> {
-    let deadline = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + ANNOUNCEMENT_LIFETIME;
     let has_name = vec![Condition::equals("name", port.name.as_str())];
     let query = [Operation::select("Interface", has_name, &["ofport"])];
-    let outcomes = transact(&dirs.db_socket(), &query, TIMEOUT).await?;
+    let outcomes = transact(&dirs.db_socket(), &query, ANNOUNCEMENT_LIFETIME).await?;
     let mut rows = outcomes.iter().flat_map(Outcome::rows);
     let number = rows.find_map(|row| row.optional_integer("ofport").ok()?);
     let number = number.context("the patch port has no OpenFlow port number")?;
@@ -125,7 +123,7 @@ async fn send(dirs: &RunDirs, port: &PatchPort, frames: &[Vec<u8>]) -> anyhow::R
 fn build_frame(announcement: &Announcement) -> Option<Vec<u8>> {
     let bytes = announcement.mac.split(':');
     let bytes: Result<Vec<_>, _> = bytes.map(|byte| u8::from_str_radix(byte, 16)).collect();
-    let mac = <[u8; 6]>::try_from(bytes.ok()?).ok()?;
+    let mac = Mac::try_from(bytes.ok()?).ok()?;
 
     let mut frame = [BROADCAST, mac].concat();
     if let Some(vlan) = announcement.vlan {

@@ -98,6 +98,8 @@ pub(crate) struct Receiver<'a> {
     table: Table,
     /// The entries that have yet to be inserted, with the names of their zones.
     pending: Vec<(String, Entry)>,
+    /// The same for the connections that have closed on the source.
+    closed: Vec<(String, Entry)>,
 }
 
 impl<'a> Receiver<'a> {
@@ -118,6 +120,7 @@ impl<'a> Receiver<'a> {
             counts,
             table: Table::open().map_err(PullError::Table)?,
             pending: Vec::new(),
+            closed: Vec::new(),
         })
     }
 
@@ -130,7 +133,7 @@ impl<'a> Receiver<'a> {
                     self.pending.push((zone, entry));
                 }
                 Message::Closed { zone, entry } if self.is_valid(&zone, &entry) => {
-                    self.expire(&zone, entry).map_err(PullError::Table)?;
+                    self.closed.push((zone, entry));
                 }
                 Message::Entry { .. } | Message::Closed { .. } | Message::Accepted => {
                     return Err(PullError::InvalidEntry);
@@ -141,15 +144,15 @@ impl<'a> Receiver<'a> {
                     has_all_zones,
                 } => {
                     self.counts.unsupported = self.counts.unsupported.saturating_add(unsupported);
-                    self.insert_pending().map_err(PullError::Table)?;
+                    self.update_table().map_err(PullError::Table)?;
                     return has_all_zones
                         .then_some(())
                         .ok_or(PullError::SourceLacksZones);
                 }
             }
 
-            if self.pending.len() == MAX_INSERTED {
-                self.insert_pending().map_err(PullError::Table)?;
+            if self.pending.len() + self.closed.len() == MAX_INSERTED {
+                self.update_table().map_err(PullError::Table)?;
                 yield_now().await;
             }
         }
@@ -163,15 +166,20 @@ impl<'a> Receiver<'a> {
         self.host.zones.borrow().as_ref()?.number(name)
     }
 
-    /// Without this, the copy of a connection that closed on the source would stay for days.
-    fn expire(&mut self, zone: &str, entry: Entry) -> io::Result<()> {
-        match self.find_zone(zone) {
-            Some(zone) => self.table.expire(&[(zone, entry)]),
-            None => Ok(()),
-        }
+    /// Looks up the zones only now, because a number may go to another zone during the transfer.
+    fn update_table(&mut self) -> io::Result<()> {
+        self.expire_closed()?;
+        self.insert_pending()
     }
 
-    /// Looks up the zones only now, because a number may go to another zone during the transfer.
+    /// Without this, the copy of a connection that closed on the source would stay for days.
+    fn expire_closed(&mut self) -> io::Result<()> {
+        let closed = std::mem::take(&mut self.closed).into_iter();
+        let entries = closed.filter_map(|(name, entry)| Some((self.find_zone(&name)?, entry)));
+        let entries = Vec::from_iter(entries);
+        self.table.expire(&entries)
+    }
+
     fn insert_pending(&mut self) -> io::Result<()> {
         let has_room = self.table.read_usage()? < self.host.limits.max_table_usage;
         let mut entries = Vec::new();

@@ -15,7 +15,8 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
-use frames::{Mac, Request, parse_answer};
+pub use frames::Mac;
+use frames::{Request, parse_answer};
 use history::{ProbeHistory, ProbeResult, ProbeResults, Target};
 use socket::PacketSocket;
 

@@ -1,11 +1,15 @@
 //! The MAC addresses that a gateway announces after their ports have moved to it.
 
+use std::time::Duration;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 
 /// The `maxItems` of `status.lifecycle.announcements`.
 pub const MAX_ANNOUNCEMENTS: usize = 256;
+/// How long an announcement is of use. By then, OVN has sent its own.
+pub const ANNOUNCEMENT_LIFETIME: Duration = Duration::from_secs(2);
 
 /// One frame that tells the switches of a physical network where a MAC address is.
 #[skip_serializing_none]

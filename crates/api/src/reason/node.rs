@@ -37,8 +37,9 @@ pub enum NodeReason {
     DatabaseUnreachable,
     DatabaseNotFound,
     ForeignOpenVSwitch,
-    /// The daemon does not answer on its control socket. Also of `ControllerReady`.
+    /// The daemon has exited, or has not started. Also of `ControllerReady`.
     NotRunning,
+    /// The daemon does not answer on its control socket. Also of `ControllerReady`.
     NotResponding,
     /// A restarted ovs-vswitchd is waiting for its flows to be restored.
     FlowRestoreWait,

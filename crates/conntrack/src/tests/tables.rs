@@ -160,6 +160,27 @@ fn copy_expires_if_the_connection_closed_before_the_move(
 
 #[test]
 #[ignore = "needs root"]
+fn open_connections_arrive_among_many_closed_ones() {
+    let [old, new] = Gateway::pair();
+    let ports = Vec::from_iter((1..=300).map(|port| (port, 1000 + port)));
+    old.seed(old.zone, ports.clone());
+    new.seed(new.zone, ports[..250].to_vec());
+    let zone = old.zone;
+    old.namespace.sh(&format!(
+        "seq 250 | xargs -n1 conntrack -U -w {zone} -p tcp --state TIME_WAIT -t 100 --sport 2>&1"
+    ));
+
+    let last = old.offer_with(&new, |transfer| transfer.is_final = true);
+    assert_eq!(new.try_pull(&last, Keep).unwrap().copied, 50);
+    let list = format!(
+        "conntrack -L -w {} 2>/dev/null | awk '$3 > 100' | wc -l",
+        new.zone
+    );
+    assert_eq!(new.namespace.sh(&list).trim(), "50");
+}
+
+#[test]
+#[ignore = "needs root"]
 fn leaves_room_in_the_table() {
     let [old, mut new] = Gateway::pair();
     old.seed(old.zone, (1..=200).map(|port| (port, port)));

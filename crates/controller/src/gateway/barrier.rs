@@ -16,7 +16,7 @@ use ovn_chassis_api::ids::SystemId;
 /// One question to several agents. Only answers to requests that were written after it count.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Barrier {
-    /// `status.lifecycle.barrier` of each chassis when it was first checked.
+    /// The latest request to each chassis when it was first checked.
     initial: BTreeMap<SystemId, i64>,
 }
 
@@ -30,14 +30,37 @@ impl Barrier {
         unasked: &mut BTreeSet<SystemId>,
     ) -> bool {
         let requested = node.lifecycle().barrier.unwrap_or(0);
+        let initial = self.ask(id, requested, unasked);
+        initial.is_some_and(|initial| node.passed_barrier() > initial)
+    }
+
+    /// Like [`Self::check`], for a request to recompute all flows first. A `Barrier` serves only
+    /// one of the two kinds.
+    pub fn check_recompute(
+        &mut self,
+        id: &SystemId,
+        node: &OVNChassisNode,
+        unasked: &mut BTreeSet<SystemId>,
+    ) -> bool {
+        let requested = node.lifecycle().recompute_barrier.unwrap_or(0);
+        self.ask(id, requested, unasked).is_some() && node.passed_barrier() >= requested
+    }
+
+    /// Returns the initial request once a later one has been written.
+    fn ask(
+        &mut self,
+        id: &SystemId,
+        requested: i64,
+        unasked: &mut BTreeSet<SystemId>,
+    ) -> Option<i64> {
         let initial = self.initial.entry(id.clone()).or_insert(requested);
         if requested <= *initial {
             // The number is lower if the OVNChassisNode has been recreated.
             *initial = requested;
             unasked.insert(id.clone());
-            return false;
+            return None;
         }
-        node.passed_barrier() > *initial
+        Some(*initial)
     }
 
     /// Discards all answers, so that the agents are asked again.

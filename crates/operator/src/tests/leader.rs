@@ -90,17 +90,13 @@ impl Cloud for View<'_> {
 
     fn networks(&self) -> Option<Arc<PhysicalNetworks>> {
         let ports = self.world.databases.ports.iter();
-        let routed = ports.map(|port| (port.name.clone(), vec![NETWORK.to_owned()]));
-        let localnet = Localnet {
+        let localnet = Arc::new(Localnet {
             name: "provnet".to_owned(),
             network: NETWORK.to_owned(),
             vlan: Some(7),
-        };
-        let localnets = routed
-            .clone()
-            .map(|(port, _)| (port, vec![localnet.clone()]));
+        });
+        let routed = ports.map(|port| (port.name.clone(), vec![localnet.clone()]));
         Some(Arc::new(PhysicalNetworks {
-            localnets: localnets.collect(),
             routed: routed.collect(),
             ..PhysicalNetworks::default()
         }))

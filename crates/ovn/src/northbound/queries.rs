@@ -1,6 +1,7 @@
 //! One-off queries for data that is not monitored: physical networks and chassis pinning.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ovn_chassis_ovsdb::{Client, Condition, Datum, Operation, Outcome, Uuid, ValueError};
@@ -15,13 +16,12 @@ use crate::{OvnError, fetch_if_supported};
 /// priority.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PhysicalNetworks {
-    /// Networks by the name of the connected router port.
-    pub routed: BTreeMap<String, Vec<String>>,
-    /// Networks by the UUID of the switch port.
-    pub switched: BTreeMap<Uuid, Vec<String>>,
-    /// The `localnet` ports through which each router port announces its addresses, by its name.
-    /// A port with `options:disable_garp_rarp` has none.
-    pub localnets: BTreeMap<String, Vec<Localnet>>,
+    /// The segments by the name of the connected router port.
+    pub routed: BTreeMap<String, Vec<Arc<Localnet>>>,
+    /// The segments by the UUID of the switch port.
+    pub switched: BTreeMap<Uuid, Vec<Arc<Localnet>>>,
+    /// The router ports whose switch port has `options:disable_garp_rarp`.
+    pub unannounced: BTreeSet<String>,
 }
 
 /// A logical switch port of type `localnet`.
@@ -40,8 +40,9 @@ impl PhysicalNetworks {
     pub fn get(&self, port: &GatewayPort, local: &BTreeSet<String>) -> Option<&String> {
         let switched = self.switched.get(&port.uuid);
         let segments = switched.or_else(|| self.routed.get(&port.name))?;
-        let segment = segments.iter().find(|network| local.contains(*network));
-        segment.or(segments.first())
+        let mut networks = segments.iter().map(|segment| &segment.network);
+        let mapped = networks.clone().find(|network| local.contains(*network));
+        mapped.or(networks.next())
     }
 }
 
@@ -62,7 +63,7 @@ pub async fn fetch_networks(
                 network: network.to_owned(),
                 vlan: row.optional_integer("tag")?,
             };
-            localnets.insert(row.own_uuid()?, localnet);
+            localnets.insert(row.own_uuid()?, Arc::new(localnet));
         }
     }
     if localnets.is_empty() {
@@ -87,41 +88,30 @@ fn select_switch_ports(port_type: &str, columns: &[&str]) -> Operation {
 
 /// `outcomes` holds the switch ports of type `router`, followed by the switch of each localnet.
 fn parse_networks(
-    localnets: &BTreeMap<Uuid, Localnet>,
+    localnets: &BTreeMap<Uuid, Arc<Localnet>>,
     outcomes: &[Outcome],
 ) -> Result<PhysicalNetworks, ValueError> {
-    let mut by_port: BTreeMap<Uuid, Vec<&Localnet>> = BTreeMap::new();
+    let mut networks = PhysicalNetworks::default();
     for (localnet, outcome) in localnets.values().zip(outcomes.iter().skip(1)) {
         for switch in outcome.rows() {
             for port in switch.uuids("ports")? {
-                by_port.entry(port).or_default().push(localnet);
+                let segments = networks.switched.entry(port).or_default();
+                segments.push(localnet.clone());
             }
         }
     }
 
-    let mut networks = PhysicalNetworks::default();
-    for (port, segments) in &by_port {
-        networks.switched.insert(*port, name_networks(segments));
-    }
     for peer in outcomes.first().map(Outcome::rows).unwrap_or_default() {
-        let segments = by_port.get(&peer.own_uuid()?);
+        let segments = networks.switched.get(&peer.own_uuid()?);
         let Some((segments, name)) = segments.zip(peer.map_entry("options", "router-port")?) else {
             continue;
         };
-        networks
-            .routed
-            .insert(name.to_owned(), name_networks(segments));
-        if peer.map_entry("options", "disable_garp_rarp")? != Some("true") {
-            let segments = segments.iter().copied().cloned().collect();
-            networks.localnets.insert(name.to_owned(), segments);
+        networks.routed.insert(name.to_owned(), segments.clone());
+        if peer.map_entry("options", "disable_garp_rarp")? == Some("true") {
+            networks.unannounced.insert(name.to_owned());
         }
     }
     Ok(networks)
-}
-
-fn name_networks(segments: &[&Localnet]) -> Vec<String> {
-    let names = segments.iter().map(|localnet| localnet.network.clone());
-    names.collect()
 }
 
 /// The tables and `options` keys that pin a row to a chassis. A value that lists several chassis
@@ -185,11 +175,11 @@ mod tests {
 
     use super::*;
 
-    fn segment(network: &str) -> Localnet {
-        Localnet {
+    fn segment(network: &str) -> Arc<Localnet> {
+        Arc::new(Localnet {
             network: network.to_owned(),
             ..Localnet::default()
-        }
+        })
     }
 
     #[test]
@@ -208,6 +198,24 @@ mod tests {
             networks.get(&port, &BTreeSet::new()).cloned()
         });
         assert_eq!(network_by_port, [Some("physnet1".to_owned()), None]);
+    }
+
+    #[test]
+    fn router_port_can_decline_announcements() {
+        let [localnet, first, second] = [1, 2, 3].map(Uuid::from_u128);
+        let peers = [(first, "quiet", "true"), (second, "loud", "false")];
+        let peers = peers.map(|(uuid, name, is_disabled)| {
+            let options = [("router-port", name), ("disable_garp_rarp", is_disabled)];
+            let row = Row::new().with("_uuid", uuid);
+            row.with("options", Datum::map(options))
+        });
+        let switch = Row::new().with("ports", Datum::set([localnet, first, second]));
+        let outcomes = [peers.to_vec(), vec![switch]].map(Outcome::Rows);
+        let localnets = [(localnet, segment("physnet1"))].into();
+        let networks = parse_networks(&localnets, &outcomes).unwrap();
+
+        assert_eq!(Vec::from_iter(networks.routed.keys()), ["loud", "quiet"]);
+        assert_eq!(Vec::from_iter(networks.unannounced), ["quiet"]);
     }
 
     #[test]

@@ -48,6 +48,7 @@ fn select_used(
     let internal = router_ports
         .filter(|(port, _)| !index.has_port(port))
         .flat_map(|(_, segments)| segments)
+        .map(|segment| &segment.network)
         .filter(|name| node.chassis_node.used_networks().contains(name));
 
     let used = external.chain(internal);

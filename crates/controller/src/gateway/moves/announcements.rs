@@ -6,16 +6,13 @@
 //! This step of a move runs in the reconciler of the gateway that gets the ports.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use ovn_chassis_api::ids::SystemId;
-use ovn_chassis_api::{Announcement, MAX_ANNOUNCEMENTS, NodePhase};
+use ovn_chassis_api::{ANNOUNCEMENT_LIFETIME, Announcement, MAX_ANNOUNCEMENTS, NodePhase};
 
 use crate::gateway::cloud::{AssessedNode, Cloud};
 use crate::gateway::wait::{Requeue, time_until};
-
-/// How long an address stays listed. By then, OVN has announced it too.
-const LIFETIME: Duration = Duration::from_secs(2);
 
 /// The gateway ports that arrive on one node.
 #[derive(Clone, Debug, Default)]
@@ -45,7 +42,8 @@ impl Arrivals {
 
         for port in hosted.difference(&previous) {
             if is_moved(cloud, node, id, port) {
-                self.recent.insert(port.clone(), now + LIFETIME);
+                self.recent
+                    .insert(port.clone(), now + ANNOUNCEMENT_LIFETIME);
             }
         }
         self.recent
@@ -63,9 +61,10 @@ impl Arrivals {
         let networks = cloud.networks()?;
 
         let mut announcements = Vec::new();
-        for port in self.recent.keys() {
+        let ports = self.recent.keys();
+        for port in ports.filter(|port| !networks.unannounced.contains(*port)) {
             let mac = cloud.southbound(|index| index.mac_of(port).cloned()).ok()?;
-            let Some((mac, localnets)) = mac.zip(networks.localnets.get(port)) else {
+            let Some((mac, localnets)) = mac.zip(networks.routed.get(port)) else {
                 continue;
             };
             announcements.extend(localnets.iter().map(|localnet| Announcement {

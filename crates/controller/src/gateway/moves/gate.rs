@@ -133,7 +133,7 @@ impl Gate {
         let survey = Survey::new(&cloud.nodes());
         self.ignored_nodes.clone_from(&survey.failed);
 
-        let hosts = read_hosts(cloud, batch);
+        let hosts = BTreeSet::from_iter(batch.read_hosts(cloud).into_values().flatten());
         if let Some(obstacle) = find_obstacle(cloud, &survey, node, batch, &hosts) {
             self.interrupt();
             return GateStatus::Blocked(obstacle);
@@ -245,15 +245,6 @@ fn is_forced(node: &AssessedNode) -> bool {
     let node = node.node.as_ref();
     let annotations = node.and_then(|node| node.metadata.annotations.as_ref());
     annotations.is_some_and(|all| all.get(PARK_ANNOTATION).is_some_and(|v| v == PARK_FORCED))
-}
-
-/// Returns the chassis that the ports of a batch are bound to.
-pub fn read_hosts(cloud: &impl Cloud, batch: &Transaction) -> BTreeSet<SystemId> {
-    let hosts = cloud.southbound(|index| {
-        let hosts = batch.ports().filter_map(|port| index.bound_chassis(port));
-        hosts.cloned().collect()
-    });
-    hosts.unwrap_or_default()
 }
 
 /// Returns the chassis that the ports of a batch go to. In a return that can be a third gateway,

@@ -126,9 +126,10 @@ impl Move {
     ) -> Result<(), PlanError> {
         let Input { cloud, id, .. } = *input;
         let chassis_node = &input.node.chassis_node;
-        let Some(direction) = input.direction() else {
+        let phase = chassis_node.phase();
+        let Some(direction) = select_direction(phase, chassis_node.spec.role, input.parking) else {
             self.gate = Gate::default();
-            match chassis_node.phase() {
+            match phase {
                 NodePhase::Parked => self.ports.suspend(),
                 _ => self.ports.reset(),
             }
@@ -298,10 +299,9 @@ impl Move {
                 .northbound(|index| index.peers_of(id))
                 .unwrap_or_default();
         }
-        let hosts = starting.map(|transaction| gate::read_hosts(cloud, transaction));
-        let mut hosts = hosts.unwrap_or_default();
-        hosts.remove(id);
-        hosts
+        let hosts = starting.map(|transaction| transaction.read_hosts(cloud));
+        let hosts = hosts.unwrap_or_default().into_values().flatten();
+        hosts.filter(|host| host != id).collect()
     }
 
     /// While the databases cannot be read, a batch may be on its way, so the stored state is kept
@@ -324,25 +324,29 @@ impl Move {
     }
 }
 
-impl<C> Input<'_, C> {
-    /// Returns where the ports have to move in the node's current phase, if anywhere.
-    fn direction(&self) -> Option<Direction> {
-        use NodePhase::*;
+/// Returns where the ports of a node have to move, if anywhere.
+fn select_direction(
+    phase: NodePhase,
+    role: Role,
+    parking: Option<ParkingCause>,
+) -> Option<Direction> {
+    use NodePhase::*;
 
-        let chassis_node = &self.node.chassis_node;
-        match chassis_node.phase() {
-            MovingTraffic | RemovingRows => Some(Direction::Away),
-            Pending | Active if chassis_node.spec.role == Role::None => Some(Direction::Away),
-            // A rollout is restarting the daemons, which a move would have to wait for.
-            Parked if self.parking == Some(ParkingCause::Rollout) => None,
-            // The ports that had no successor may have one now, and the CMS may have added others.
-            Parked if self.parking.is_some() => Some(Direction::Away),
-            Returning => Some(Direction::Back),
-            Pending | Active | Parked | ClearingFlag | Evacuated | Stopping | Deregistering
-            | Gone => None,
+    match phase {
+        MovingTraffic | RemovingRows => Some(Direction::Away),
+        Pending | Active if role == Role::None => Some(Direction::Away),
+        // A rollout is restarting the daemons, which a move would have to wait for.
+        Parked if parking == Some(ParkingCause::Rollout) => None,
+        // The ports that had no successor may have one now, and the CMS may have added others.
+        Parked if parking.is_some() => Some(Direction::Away),
+        Returning => Some(Direction::Back),
+        Pending | Active | Parked | ClearingFlag | Evacuated | Stopping | Deregistering | Gone => {
+            None
         }
     }
+}
 
+impl<C> Input<'_, C> {
     /// Ends a move that is no longer wanted after the batch that is on its way.
     fn drop_unwanted_batch(&self, decision: &mut Decision) {
         // The ports of a node that is about to be unparked would only have to come back.
@@ -409,5 +413,33 @@ impl<C> Input<'_, C> {
             }
         }
         by_chassis
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rstest::rstest;
+
+    use super::Direction::{Away, Back};
+    use super::NodePhase::*;
+    use super::ParkingCause::{HoldDown, Rollout};
+    use super::*;
+
+    #[rstest]
+    #[case::gateway(Active, Role::Gateway, None, None)]
+    #[case::former_gateway(Active, Role::None, None, Some(Away))]
+    #[case::draining(MovingTraffic, Role::None, None, Some(Away))]
+    #[case::parked(Parked, Role::Gateway, Some(HoldDown), Some(Away))]
+    #[case::handover(Parked, Role::Gateway, Some(Rollout), None)]
+    #[case::unparking(Parked, Role::Gateway, None, None)]
+    #[case::returning(Returning, Role::Gateway, None, Some(Back))]
+    #[case::clearing_flag(ClearingFlag, Role::None, None, None)]
+    fn direction_follows_the_phase(
+        #[case] phase: NodePhase,
+        #[case] role: Role,
+        #[case] parking: Option<ParkingCause>,
+        #[case] expected: Option<Direction>,
+    ) {
+        assert_eq!(select_direction(phase, role, parking), expected);
     }
 }

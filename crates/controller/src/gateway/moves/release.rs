@@ -4,12 +4,13 @@
 //! shows that, so the agent of each old gateway has it recompute its flows, and reports when that is
 //! done (`status.lifecycle.recomputeBarrier`).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use ovn_chassis_api::ids::SystemId;
 
 use super::claims::CLAIM_TIMEOUT;
+use crate::gateway::barrier::Barrier;
 use crate::gateway::cloud::{AssessedNode, Cloud};
 use crate::gateway::wait::time_until;
 
@@ -26,8 +27,8 @@ pub struct PendingRelease {
 /// The gateways that ports have left.
 #[derive(Clone, Debug, Default)]
 pub struct Release {
-    /// The `recomputeBarrier` of each at its first check. Only a later one counts.
-    old_gateways: BTreeMap<SystemId, Option<i64>>,
+    old_gateways: BTreeSet<SystemId>,
+    barrier: Barrier,
     first_checked_at: Option<Instant>,
 }
 
@@ -35,7 +36,8 @@ impl Release {
     /// Records that ports are leaving these gateways.
     pub fn add(&mut self, ids: impl IntoIterator<Item = SystemId>) {
         for id in ids {
-            self.old_gateways.insert(id, None);
+            self.old_gateways.insert(id);
+            self.barrier.invalidate();
             self.first_checked_at = None;
         }
     }
@@ -48,14 +50,15 @@ impl Release {
             ..PendingRelease::default()
         };
 
-        self.old_gateways.retain(|id, initial| {
+        self.old_gateways.retain(|id| {
             let Some(node) = cloud.node(id).filter(|_| pending.time_left.is_some()) else {
                 return false;
             };
-            let requested = node.chassis_node.lifecycle().recompute_barrier.unwrap_or(0);
-            if requested == *initial.get_or_insert(requested) {
-                pending.unasked.insert(id.clone());
-            } else if node.chassis_node.passed_barrier() >= requested || !is_awaited(&node) {
+            let unasked = &mut pending.unasked;
+            let is_done = self
+                .barrier
+                .check_recompute(id, &node.chassis_node, unasked);
+            if is_done || !(unasked.contains(id) || is_awaited(&node)) {
                 return false;
             }
             pending.nodes.push(node.name().to_owned());

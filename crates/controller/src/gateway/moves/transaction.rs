@@ -1,6 +1,10 @@
 //! The priority changes that are committed together. Pure.
 
+use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_ovn::northbound::Step;
+
+use crate::gateway::checks::outage::Hosts;
+use crate::gateway::cloud::Cloud;
 use ovn_chassis_ovn::northbound::priority::MIN_PRIORITY;
 
 /// Where the ports of a node move.
@@ -22,6 +26,14 @@ pub struct Transaction {
 }
 
 impl Transaction {
+    /// Returns the chassis that each of its ports is bound to.
+    pub fn read_hosts(&self, cloud: &impl Cloud) -> Hosts {
+        let ports = self.ports();
+        ports
+            .map(|port| (port.clone(), read_host(cloud, port)))
+            .collect()
+    }
+
     /// Combines steps whose ports carry no traffic. Returns `None` if there are none.
     pub(super) fn at_once<'a>(
         direction: Direction,
@@ -56,4 +68,11 @@ impl Transaction {
     pub fn ports(&self) -> impl Iterator<Item = &String> {
         self.steps.iter().flat_map(|step| &step.ports)
     }
+}
+
+/// Returns the chassis that a port is bound to.
+pub fn read_host(cloud: &impl Cloud, port: &str) -> Option<SystemId> {
+    cloud
+        .southbound(|index| index.bound_chassis(port).cloned())
+        .ok()?
 }

@@ -164,10 +164,9 @@ impl Transfers {
             pass.cancel_first_copies();
         }
         pass.cancel_unsafe_deletions(cloud);
-        if let Some(time_left) = pass.poll(cloud, input.now.monotonic) {
-            let assignments = pass.plan_assignments(cloud);
+        if let Some(wait) = pass.poll(cloud, input.now.monotonic) {
             self.pass = Some(pass);
-            return Some(Wait::Pass(time_left, assignments));
+            return Some(wait);
         }
 
         let duration = pass.age(input.now.monotonic);
@@ -259,7 +258,7 @@ impl Transfers {
         let mut pass = Pass::new(input.id, input.now, self.time_left().max(MIN_TIMEOUT));
         self.add_second_copies(cloud, &mut pass);
         if let Some(due) = due {
-            let hosts = routes::read_hosts(cloud, due);
+            let hosts = due.read_hosts(cloud);
             let mut next = Batch {
                 routers: routes::predict(cloud, &hosts, due),
                 hosts,

@@ -12,6 +12,7 @@ use ovn_chassis_api::{
     OVNChassisNode, TRANSFER_ID_LENGTH, TransferAction, TransferProblem, TransferResult,
 };
 
+use super::Wait;
 use super::routes::{Route, hosts_any};
 use crate::gateway::cloud::{Cloud, Now};
 use crate::gateway::wait::time_until;
@@ -150,15 +151,16 @@ impl Pass {
         valid.take(room).cloned().collect()
     }
 
-    /// Collects the agents' results. Returns how long to wait for the others, if at all.
-    pub fn poll(&mut self, cloud: &impl Cloud, now: Instant) -> Option<Duration> {
+    /// Collects the agents' results. Returns what is left to wait for, if anything.
+    pub fn poll(&mut self, cloud: &impl Cloud, now: Instant) -> Option<Wait> {
         let time_left = time_until(self.start.monotonic + self.timeout + REPORT_DELAY, now);
         for transfer in &mut self.transfers {
             transfer.poll(cloud, time_left.is_none());
         }
         let is_running = self.transfers.iter().any(|transfer| transfer.is_running);
-        let is_withdrawing = self.has_cancelled && !self.plan_assignments(cloud).is_empty();
-        time_left.filter(|_| is_running || is_withdrawing)
+        let assignments = self.plan_assignments(cloud);
+        let is_withdrawing = self.has_cancelled && !assignments.is_empty();
+        (is_running || is_withdrawing).then_some(Wait::Pass(time_left?, assignments))
     }
 
     /// Ends and withdraws the first copies that have no result yet.
@@ -190,7 +192,7 @@ impl Pass {
     }
 
     /// Replaces the earlier transfers of this move, and keeps those of other moves.
-    pub fn plan_assignments(&self, cloud: &impl Cloud) -> Vec<Assignment> {
+    fn plan_assignments(&self, cloud: &impl Cloud) -> Vec<Assignment> {
         let mut by_chassis: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for Transfer { outcome, ends, .. } in &self.transfers {
             let route = &outcome.route;

@@ -7,7 +7,7 @@ use ovn_chassis_ovn::northbound::Candidate;
 
 use crate::gateway::checks::outage::Hosts;
 use crate::gateway::cloud::Cloud;
-use crate::gateway::moves::transaction::Transaction;
+use crate::gateway::moves::transaction::{Transaction, read_host};
 
 /// An old gateway and a new one.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,14 +18,6 @@ pub struct Route {
 
 /// The names of the routers that take each route.
 pub type Routers = BTreeMap<Route, BTreeSet<String>>;
-
-/// Returns the chassis that each port of a batch is bound to.
-pub fn read_hosts(cloud: &impl Cloud, batch: &Transaction) -> Hosts {
-    let ports = batch.ports();
-    ports
-        .map(|port| (port.clone(), read_host(cloud, port)))
-        .collect()
-}
 
 /// Returns where OVN is going to bind the ports once `batch` is committed. Of equal priorities, it
 /// prefers the greater name (`controller/ha-chassis.c`).
@@ -58,12 +50,6 @@ pub fn hosts_any(cloud: &impl Cloud, chassis: &SystemId, routers: &BTreeSet<Stri
         hosted.any(|router| routers.contains(router))
     });
     has_router.unwrap_or(true)
-}
-
-fn read_host(cloud: &impl Cloud, port: &str) -> Option<SystemId> {
-    cloud
-        .southbound(|index| index.bound_chassis(port).cloned())
-        .ok()?
 }
 
 /// Leaves out a port unless both ends are among its candidates. Any chassis can bind a port in the
