@@ -16,6 +16,17 @@ move() {
   eventually 60 'vm3 reaches the provider network' can_reach vm3 outside
 }
 
+# stall_main_thread PID SECONDS: the other threads of the process keep running. See ptrace(2).
+stall_main_thread() {
+  guest-exec "timeout $(($2 + 30)) python3 -IS -c '
+import ctypes, time
+PTRACE_SEIZE, PTRACE_INTERRUPT = 0x4206, 0x4207
+for request in PTRACE_SEIZE, PTRACE_INTERRUPT:
+    assert ctypes.CDLL(None).ptrace(request, $1, None, None) == 0
+time.sleep($2)' >/tmp/stall.log 2>&1 </dev/null &
+    echo \$! >/tmp/stall.pid"
+}
+
 @test "connections survive repeated parks and returns" {
   open_connections "${KINDS[@]}"
 
@@ -37,6 +48,25 @@ move() {
   assert_stop_keeps_traffic stop_pods node-a
   assert_return_keeps_traffic
   assert_clean_stops
+}
+
+@test "a gateway whose switch is busy for longer than a restart keeps its port and its connections" {
+  flush_standby
+  open_connections download=2 remapped=2
+  start_flows 'north-south:vm3>outside'
+
+  stall_main_thread "$(daemon_pids node-a ovs-vswitchd)" 160
+  eventually 90 'the stall is reported' \
+    output_matches '^False NotResponding' node_condition node-a OVSReady
+  assert_connections_work
+  # shellcheck disable=SC2016 # expanded in the guest
+  eventually 200 'the stall has ended' guest-exec '! kill -0 $(cat /tmp/stall.pid)'
+
+  assert_output 'node-a hosts the port' "$(chassis_uuid node-a)" active_chassis
+  wait_for_recovery
+  assert_output 'it has not failed over' '' k get ocn node-a -o jsonpath='{.status.lifecycle.holdDown}'
+  assert_connections_work
+  assert_loss "north-south=$MAX_PLANNED_LOSS"
 }
 
 @test "without the field, a park ends every connection" {

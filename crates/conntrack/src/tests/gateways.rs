@@ -134,10 +134,21 @@ impl Gateway {
 
     /// Adds established connections, each given by its source port before and after SNAT.
     pub fn seed(&self, zone: u16, ports: impl IntoIterator<Item = (u16, u16)>) {
+        self.seed_in_state("ESTABLISHED", 600, zone, ports);
+    }
+
+    /// Like [`Self::seed`], for connections in a TCP `state` that expire after `seconds`.
+    pub fn seed_in_state(
+        &self,
+        state: &str,
+        seconds: u32,
+        zone: u16,
+        ports: impl IntoIterator<Item = (u16, u16)>,
+    ) {
         let lines = ports.into_iter().map(|(original, translated)| {
             format!(
-                "-I -w {zone} -t 600 -u SEEN_REPLY,ASSURED -s 10.0.0.1 -d 198.51.100.1 -p tcp \
-                 --sport {original} --dport 80 --state ESTABLISHED -n 203.0.113.1:{translated}\n"
+                "-I -w {zone} -t {seconds} -u SEEN_REPLY,ASSURED -s 10.0.0.1 -d 198.51.100.1 \
+                 -p tcp --sport {original} --dport 80 --state {state} -n 203.0.113.1:{translated}\n"
             )
         });
         let lines = String::from_iter(lines);

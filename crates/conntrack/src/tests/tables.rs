@@ -147,11 +147,7 @@ fn copy_expires_if_the_connection_closed_before_the_move(
 ) {
     let [old, new] = Gateway::pair();
     new.seed(new.zone, [(1, 11)]);
-    old.namespace.sh(&format!(
-        "conntrack -I -w {} -u SEEN_REPLY -s 10.0.0.1 -d 198.51.100.1 -n 203.0.113.1:{port} \
-         -p tcp --sport 1 --dport 80 -t 100 --state {state}",
-        old.zone
-    ));
+    old.seed_in_state(state, 100, old.zone, [(1, port)]);
 
     let last = old.offer_with(&new, |transfer| transfer.is_final = true);
     assert_eq!(new.try_pull(&last, Keep).unwrap(), Counts::default());
@@ -162,13 +158,10 @@ fn copy_expires_if_the_connection_closed_before_the_move(
 #[ignore = "needs root"]
 fn open_connections_arrive_among_many_closed_ones() {
     let [old, new] = Gateway::pair();
-    let ports = Vec::from_iter((1..=300).map(|port| (port, 1000 + port)));
-    old.seed(old.zone, ports.clone());
-    new.seed(new.zone, ports[..250].to_vec());
-    let zone = old.zone;
-    old.namespace.sh(&format!(
-        "seq 250 | xargs -n1 conntrack -U -w {zone} -p tcp --state TIME_WAIT -t 100 --sport 2>&1"
-    ));
+    let closed = Vec::from_iter((1..=250).map(|port| (port, 1000 + port)));
+    new.seed(new.zone, closed.clone());
+    old.seed_in_state("TIME_WAIT", 100, old.zone, closed);
+    old.seed(old.zone, (251..=300).map(|port| (port, 1000 + port)));
 
     let last = old.offer_with(&new, |transfer| transfer.is_final = true);
     assert_eq!(new.try_pull(&last, Keep).unwrap().copied, 50);
