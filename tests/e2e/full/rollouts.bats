@@ -10,6 +10,10 @@ setup_file() { deploy_with_gateways; }
 
 update_steps() { k get ocn -o jsonpath='{.items[*].spec.rolloutSlot.step}'; }
 
+parked_gateway() {
+  k get ocn -o jsonpath='{.items[?(@.status.lifecycle.phase=="Parked")].metadata.name}'
+}
+
 restart_gateway_kubelets() {
   restart_kubelet node-a
   restart_kubelet node-b
@@ -36,6 +40,42 @@ daemon_images() {
   eventually 60 'the DaemonSets count the new pods' output_is '3 3' \
     k get "ds/$CHASSIS-ovs" "ds/$CHASSIS-ovn-controller" \
     -o jsonpath='{.items[*].status.updatedNumberScheduled}'
+}
+
+@test "a park goes on while the updated successor is busy" {
+  # With a port on each gateway, whichever is updated second has to park onto the other.
+  defer nbctl lr-del second -- lsp-del second-peer
+  nbctl lr-add second -- lrp-add second second-uplink 0a:00:00:00:72:01 172.31.70.2/24 \
+    -- lsp-add outside second-peer -- lsp-set-type second-peer router \
+    -- lsp-set-addresses second-peer router -- lsp-set-options second-peer router-port=second-uplink \
+    -- lrp-set-gateway-chassis second-uplink "$(system_id node-b)" 30 \
+    -- lrp-set-gateway-chassis second-uplink "$(system_id node-a)" 20
+  old_pods=$(pod_names ovs)
+
+  k rollout restart "ds/$CHASSIS-ovs"
+  eventually 300 'a gateway is parked' output_matches . parked_gateway
+  first=$(parked_gateway)
+  second=$(tr ab ba <<<"$first")
+  in_background phases kubectl -n "$NAMESPACE" get ocn "$second" --watch \
+    -o jsonpath='{.status.lifecycle.phase}{"\n"}'
+  wait_for_phase "$first" Active
+  pid=$(daemon_pids "$first" ovn-controller)
+
+  wait_for_phase "$second" MovingTraffic
+  defer guest-exec "kill -CONT $pid"
+  guest-exec "kill -STOP $pid"
+  eventually 60 'the successor is reported' \
+    output_matches '^False NotResponding' node_condition "$first" ControllerReady
+  # The length of a recompute with many routers.
+  sleep 22
+  guest-exec "kill -CONT $pid"
+
+  k wait "ovnchassis/$CHASSIS" --for=condition=RolloutReady --timeout=600s
+  eventually 120 'all old pods are gone' pods_replaced "$old_pods" ovs
+  wait_for_recovery
+  assert_output 'it was parked once' "$(printf '%s\n' Active MovingTraffic Parked Returning Active)" \
+    uniq "$LAB/log/phases.log"
+  eventually 60 'vm3 reaches the provider network' can_reach vm3 outside
 }
 
 @test "an image that cannot be pulled replaces no pod" {
