@@ -2,10 +2,10 @@
 
 use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_ovn::northbound::Step;
+use ovn_chassis_ovn::northbound::priority::MIN_PRIORITY;
 
 use crate::gateway::checks::outage::Hosts;
 use crate::gateway::cloud::Cloud;
-use ovn_chassis_ovn::northbound::priority::MIN_PRIORITY;
 
 /// Where the ports of a node move.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
