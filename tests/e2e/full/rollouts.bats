@@ -70,11 +70,11 @@ daemon_images() {
   sleep 22
   guest-exec "kill -CONT $pid"
 
-  k wait "ovnchassis/$CHASSIS" --for=condition=RolloutReady --timeout=600s
+  eventually 600 'the rollout is complete' output_matches '^True RolloutComplete' describe_rollout
   eventually 120 'all old pods are gone' pods_replaced "$old_pods" ovs
   wait_for_recovery
-  assert_output 'it was parked once' "$(printf '%s\n' Active MovingTraffic Parked Returning Active)" \
-    uniq "$LAB/log/phases.log"
+  eventually 60 'it was parked once, and has returned' \
+    output_is "$(printf '%s\n' Active MovingTraffic Parked Returning Active)" uniq "$LAB/log/phases.log"
   eventually 60 'vm3 reaches the provider network' can_reach vm3 outside
 }
 
