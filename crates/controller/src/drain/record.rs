@@ -37,7 +37,7 @@ pub fn render_record(node: &OVNChassisNode, stored: Option<&NodeRecord>) -> Opti
     // recorded as a gateway because of that.
     let is_giving_up_ports =
         phase.is_giving_up_ports() && (node.spec.gateway || phase != NodePhase::MovingTraffic);
-    let has_gateway_flag = (node.spec.gateway && node.has_gateway_flag()) || is_giving_up_ports;
+    let is_gateway = (node.spec.gateway && node.has_gateway_flag()) || is_giving_up_ports;
     let was_gateway = stored.is_some_and(|record| record.gateway);
     let gateway_evacuated = node.lifecycle().gateway_evacuated;
     let status = node.status.as_ref();
@@ -47,7 +47,7 @@ pub fn render_record(node: &OVNChassisNode, stored: Option<&NodeRecord>) -> Opti
         name: node.spec.node_name.clone(),
         system_id: node.spec.system_id.clone(),
         // This stays true until the evacuation is confirmed, so both fields change in one write.
-        gateway: !gateway_evacuated && (has_gateway_flag || was_gateway),
+        gateway: !gateway_evacuated && (is_gateway || was_gateway),
         config_hash: applied_hash.map(|hash| truncate_text(hash, MAX_HASH_BYTES)),
         gateway_evacuated,
         leaving: node.spec.role == Role::None,
