@@ -95,7 +95,7 @@ impl AgentArgs {
             ovs: self.ovs_rundir.clone(),
             ovn: self.ovn_rundir.clone(),
             database,
-            is_external: self.external,
+            is_sidecar_mode: self.external,
         }
     }
 }

@@ -18,7 +18,7 @@ use super::args::AgentArgs;
 use super::decide::{Decision, Inputs, decide};
 use super::observe::probe::Probes;
 use super::observe::snapshot::Snapshot;
-use crate::host::node::Node;
+use crate::host::node::LocalNode;
 use crate::host::node_lock::NodeLock;
 use crate::ovs::vsctl::DatabaseChange;
 
@@ -26,12 +26,12 @@ use crate::ovs::vsctl::DatabaseChange;
 /// [`Self::select_node`] on in this order.
 pub trait Configurator: Sized {
     /// Returns the lock that this pod must hold before the agent acts.
-    fn node_lock(args: &AgentArgs, node: &Node) -> NodeLock;
+    fn node_lock(args: &AgentArgs, node: &LocalNode) -> NodeLock;
 
     /// Returns a new instance, and a task that runs beside the agent's loop.
     fn start(
         args: &AgentArgs,
-        node: &Node,
+        node: &LocalNode,
         database: View,
         probes: watch::Receiver<Probes>,
     ) -> (Self, impl Future<Output = Infallible>);
@@ -90,13 +90,13 @@ pub trait Configurator: Sized {
 pub struct Sidecar;
 
 impl Configurator for Sidecar {
-    fn node_lock(args: &AgentArgs, node: &Node) -> NodeLock {
+    fn node_lock(args: &AgentArgs, node: &LocalNode) -> NodeLock {
         NodeLock::for_sidecar(node.state_dir.clone(), args.pod_uid.clone())
     }
 
     fn start(
         _args: &AgentArgs,
-        _node: &Node,
+        _node: &LocalNode,
         _database: View,
         _probes: watch::Receiver<Probes>,
     ) -> (Self, impl Future<Output = Infallible>) {

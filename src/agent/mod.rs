@@ -41,7 +41,7 @@ use ovn_chassis_runtime::k8s::connect;
 use ovn_chassis_runtime::ops::{Health, Metrics, Shutdown, format_error_chain, http, one_thread};
 
 use crate::host::changes::Changes;
-use crate::host::node::Node;
+use crate::host::node::LocalNode;
 use crate::host::node_lock::NodeLock;
 use crate::host::state_dir::{LockError, StateDir};
 
@@ -63,7 +63,7 @@ pub(crate) fn run<C: Configurator>(args: AgentArgs) -> ExitCode {
 
 /// Reconciles while this pod holds the node lock, and waits for the lock otherwise.
 async fn run_forever<C: Configurator>(args: &AgentArgs) -> anyhow::Result<Infallible> {
-    let node = Node {
+    let node = LocalNode {
         dirs: args.dirs(),
         state_dir: StateDir::new(&args.run_dir),
     };

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use super::decide::Report;
 use super::observe::database::read_settings;
-use crate::host::node::Node;
+use crate::host::node::LocalNode;
 use crate::host::state_dir::{PodUid, read_uid, write_uid};
 use crate::ovs::datapath::fetch_oldest_flow_age;
 
@@ -25,7 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const NO_REPORT: &str = "waiting for this node's OVNChassisNode and for ovsdb-server";
 
 /// Returns the readiness with which the agent of `pod` starts.
-pub fn read_initial(node: &Node, pod: &PodUid) -> Health {
+pub fn read_initial(node: &LocalNode, pod: &PodUid) -> Health {
     let health = Health::default();
     let ready_pod = read_uid(&node.state_dir.file(READY_FILE)).unwrap_or_default();
     if ready_pod.as_ref() != Some(pod) {
@@ -36,7 +36,7 @@ pub fn read_initial(node: &Node, pod: &PodUid) -> Health {
 
 /// Makes the pod ready once the node works.
 pub async fn become_ready(
-    node: &Node,
+    node: &LocalNode,
     pod: &PodUid,
     view: View,
     reports: watch::Receiver<Option<Report>>,
@@ -72,7 +72,7 @@ fn find_failure(report: Option<&Report>) -> Option<String> {
 }
 
 /// The conditions show missing flows only for daemons that `hook start` has started.
-async fn has_flows(node: &Node, view: &View) -> bool {
+async fn has_flows(node: &LocalNode, view: &View) -> bool {
     let Some(settings) = read_settings(view) else {
         return false;
     };

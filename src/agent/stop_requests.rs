@@ -8,12 +8,12 @@ use tokio::sync::watch;
 
 use crate::host::changes::Changes;
 use crate::host::daemon::Daemon;
-use crate::host::node::Node;
+use crate::host::node::LocalNode;
 use crate::host::processes::{find_listener, find_running_controller};
 
 /// Publishes the current request for `status.stopRequest`, and keeps the hook's files up to date.
 pub async fn relay_stop_requests(
-    node: &Node,
+    node: &LocalNode,
     key: &ObjectKey,
     cache: &Cache<OVNChassisNode>,
     mut changed: watch::Receiver<()>,
@@ -57,7 +57,7 @@ pub async fn relay_stop_requests(
 
 /// Returns a daemon that the move needs, but that has exited, for example because its container
 /// has no hook. The controller would wait for it to restart.
-async fn find_stopped_daemon(node: &Node) -> Option<Daemon> {
+async fn find_stopped_daemon(node: &LocalNode) -> Option<Daemon> {
     if find_listener(&node.dirs.db_socket()).await.is_none() {
         return Some(Daemon::OvsdbServer);
     }

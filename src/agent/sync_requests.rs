@@ -1,6 +1,9 @@
-//! Tells the controller when the daemons are idle and the results of the gateway probes are
-//! current, so that gateway ports can move. The controller asks by incrementing
-//! `status.lifecycle.syncGeneration`.
+//! Lets the controller wait until this node has caught up, before it moves more gateway ports.
+//!
+//! This works like OVN's `nb_cfg` in `ovn-nbctl --wait=hv sync`, but for one node. The controller
+//! requests a sync by incrementing `status.lifecycle.syncGeneration`. The agent copies that number
+//! to `status.observedSyncGeneration` once the daemons are idle and the results of the gateway
+//! probes are current.
 
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
@@ -9,7 +12,7 @@ use ovn_chassis_api::OVNChassisNode;
 use ovn_chassis_runtime::k8s::{Cache, ObjectKey};
 use tokio::sync::watch;
 
-use super::gateway_probe::history::{ProbeResult, ProbeResults};
+use super::gateway_probe::history::{GatewayProbeResult, GatewayProbeResults};
 use crate::host::daemon::Daemon;
 use crate::ovs::rundir::RunDirs;
 
@@ -27,7 +30,7 @@ pub async fn answer_sync_requests(
     key: &ObjectKey,
     cache: &Cache<OVNChassisNode>,
     mut changed: watch::Receiver<()>,
-    probes: watch::Receiver<ProbeResults>,
+    gateway_probes: watch::Receiver<GatewayProbeResults>,
     publish: &watch::Sender<Option<i64>>,
 ) -> Infallible {
     loop {
@@ -43,13 +46,13 @@ pub async fn answer_sync_requests(
         }
 
         let requested_at = Instant::now();
-        let is_old = |result: &ProbeResult| result.is_older_than(requested_at);
+        let is_old = |result: &GatewayProbeResult| result.is_older_than(requested_at);
         wait_until_idle(dirs).await;
         if node.is_some_and(|node| needs_recompute(&node, *publish.borrow())) {
             recompute(dirs).await;
             wait_until_idle(dirs).await;
         }
-        while probes.borrow().values().any(is_old) {
+        while gateway_probes.borrow().values().any(is_old) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         publish.send_replace(generation);

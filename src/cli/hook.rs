@@ -10,7 +10,7 @@ use ovn_chassis_runtime::ops::{Shutdown, one_thread};
 
 use crate::hook::gateway::MAX_MOVE_SECONDS;
 use crate::host::daemon::Daemon;
-use crate::host::node::Node;
+use crate::host::node::LocalNode;
 use crate::host::state_dir::PodUid;
 use crate::operator::hook::migration::{ExportArgs, request_export};
 use crate::operator::hook::pod::Pod;
@@ -97,7 +97,7 @@ struct PodArgs {
     #[arg(long)]
     external: bool,
     #[command(flatten)]
-    node: Node,
+    node: LocalNode,
     /// Directory in which ovn-controller waits for this node's certificate; overrides --tls-dir
     #[arg(long, env = "OVN_CHASSIS_CERTIFICATE_DIR", value_name = "DIR")]
     #[arg(help_heading = OPERATOR_HEADING)]
@@ -111,20 +111,20 @@ struct PodArgs {
 /// Whose pod a hook runs in.
 enum PodKind {
     Managed(Pod),
-    External(Node),
+    Sidecar(LocalNode),
 }
 
 impl PodArgs {
     fn kind(&self) -> PodKind {
         let mut node = self.node.clone();
-        node.dirs.is_external = self.external;
+        node.dirs.is_sidecar_mode = self.external;
         match self.pod_uid.clone().filter(|_| !self.external) {
             Some(uid) => PodKind::Managed(Pod {
                 node,
                 certificate_dir: self.certificate_dir.clone(),
                 uid,
             }),
-            None => PodKind::External(node),
+            None => PodKind::Sidecar(node),
         }
     }
 }
@@ -145,7 +145,7 @@ async fn start(args: StartArgs) -> anyhow::Result<ExitCode> {
     // This must come first: PID 1 ignores SIGTERM as long as it has no handler.
     let shutdown = Shutdown::on_signals().context("cannot install signal handlers")?;
     match args.pod.kind() {
-        PodKind::External(node) => {
+        PodKind::Sidecar(node) => {
             hook::start::run(&node, args.daemon, &args.arguments, &shutdown).await
         }
         PodKind::Managed(pod) => {
@@ -164,7 +164,7 @@ async fn pre_stop(args: PreStopArgs) -> anyhow::Result<()> {
     let move_timeout = Duration::from_secs(args.move_timeout);
     let stop_timeout = Duration::from_secs(args.timeout);
     match args.pod.kind() {
-        PodKind::External(node) => {
+        PodKind::Sidecar(node) => {
             hook::pre_stop::run(&node, daemon, move_timeout, stop_timeout).await
         }
         PodKind::Managed(pod) => {

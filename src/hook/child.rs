@@ -16,7 +16,7 @@ use signal_hook::consts::SIGCHLD;
 use signal_hook_tokio::Signals;
 use tokio::process::Child;
 
-use crate::host::node::Node;
+use crate::host::node::LocalNode;
 use crate::host::tunnels::TunnelOverrides;
 
 /// How long a daemon may take to stop after SIGTERM. It is short, because the kubelet stops the
@@ -28,7 +28,7 @@ pub const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 ///
 /// With `restores_switch`, this also carries out the warm restart of a new `ovs-vswitchd`.
 pub async fn wait_for_child(
-    node: &Node,
+    node: &LocalNode,
     restores_switch: bool,
     child: &mut Child,
     interrupt: impl Future<Output = ()>,
@@ -69,7 +69,7 @@ pub fn pid_of(child: &Child) -> Option<Pid> {
 
 /// Runs the watchdog of `flow-restore-wait`, and updates the tunnels. Returns the delay until the
 /// next call, or `None` once the warm restart is over.
-async fn check_warm_restart(node: &Node, overrides: &mut TunnelOverrides) -> Option<Duration> {
+async fn check_warm_restart(node: &LocalNode, overrides: &mut TunnelOverrides) -> Option<Duration> {
     let delays = [node.run_watchdog().await, overrides.reconcile(node).await];
     let delay = delays.into_iter().flatten().min();
     tracing::trace!(next_check = ?delay, "checked the warm restart");

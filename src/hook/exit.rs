@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::host::daemon::Daemon;
-use crate::host::node::Node;
+use crate::host::node::LocalNode;
 
 /// The timeout of one `exit` command.
 pub const EXIT_CALL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -24,7 +24,7 @@ pub fn exit_arguments(daemon: Daemon) -> &'static [&'static str] {
 }
 
 /// Saves what the next `ovs-vswitchd` restores. `time_left` is the time for the whole stop.
-pub async fn save_switch_state(node: &Node, time_left: Duration) -> anyhow::Result<()> {
+pub async fn save_switch_state(node: &LocalNode, time_left: Duration) -> anyhow::Result<()> {
     // The other half of the time is left for the daemon to exit.
     let time_limit = SAVE_TIMEOUT.min(time_left / 2);
     let (openflow, tunnels) = tokio::join!(

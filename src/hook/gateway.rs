@@ -19,7 +19,7 @@ use ovn_chassis_runtime::ops::PolicyTimer;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::host::daemon::Daemon;
-use crate::host::node::Node;
+use crate::host::node::LocalNode;
 use crate::host::processes::find_lock_owner;
 use crate::host::state_dir::StateDir;
 use crate::host::warm_restart::uptime;
@@ -50,7 +50,7 @@ impl Drop for RequestGuard<'_> {
 /// Waits until the node's gateway ports have left or cannot leave, for at most `limit`.
 ///
 /// The caller must hold the lock of the hook of `ovs-vswitchd`.
-pub(crate) async fn move_ports(node: &Node, limit: Duration) -> RequestGuard<'_> {
+pub(crate) async fn move_ports(node: &LocalNode, limit: Duration) -> RequestGuard<'_> {
     let cause = match node.state_dir.read_has_gateway_rows() {
         Some(true) => timeout(limit, request_move(node))
             .await
@@ -67,7 +67,7 @@ pub(crate) async fn move_ports(node: &Node, limit: Duration) -> RequestGuard<'_>
 
 /// Asks the controller to move the ports, and waits for its response. Returns the reason if some
 /// ports may still be on the node.
-async fn request_move(node: &Node) -> Option<String> {
+async fn request_move(node: &LocalNode) -> Option<String> {
     if !node.is_running(Daemon::OvsVswitchd) {
         // Stopping this container then affects no traffic.
         return Some("this pod's ovs-vswitchd is not running".to_owned());
@@ -108,7 +108,7 @@ async fn request_move(node: &Node) -> Option<String> {
 
 /// Reports why ports may have stayed. The kubelet discards the output of a hook that succeeds, so
 /// the warning also goes to the daemon's log, and to a file for this agent and the next.
-pub(crate) fn report(node: &Node, cause: Option<String>) {
+pub(crate) fn report(node: &LocalNode, cause: Option<String>) {
     let warning = cause.map(|cause| format!("gateway ports may have stayed on the node: {cause}"));
     if let Some(warning) = &warning {
         tracing::warn!("{warning}");
@@ -118,7 +118,7 @@ pub(crate) fn report(node: &Node, cause: Option<String>) {
 }
 
 /// Best effort: the daemon may have exited, or belong to another user.
-fn write_to_switch_log(node: &Node, line: &str) -> Option<()> {
+fn write_to_switch_log(node: &LocalNode, line: &str) -> Option<()> {
     let owner = find_lock_owner(&Daemon::OvsVswitchd.pid_file(&node.dirs));
     let pid = owner.ok()??.pid?;
     let stderr = OpenOptions::new()
@@ -129,13 +129,13 @@ fn write_to_switch_log(node: &Node, line: &str) -> Option<()> {
 }
 
 /// Whether the hook of `ovs-vswitchd` would wait for gateway ports.
-pub(crate) fn may_host_ports(node: &Node) -> bool {
+pub(crate) fn may_host_ports(node: &LocalNode) -> bool {
     node.state_dir.read_has_gateway_rows() == Some(true)
 }
 
 /// Waits until `ovs-vswitchd` has exited, or its hook has not been running for
 /// [`HOOK_START_TIMEOUT`]. In that case, only the caller's container is being stopped.
-pub(crate) async fn wait_for_switch(node: &Node) {
+pub(crate) async fn wait_for_switch(node: &LocalNode) {
     let deadline = Instant::now() + Duration::from_secs(MAX_MOVE_SECONDS);
     let mut hook_seen_at = Instant::now();
 

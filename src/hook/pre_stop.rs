@@ -14,7 +14,7 @@ use super::exit::{CONNECT_RETRY_INTERVAL, EXIT_CALL_TIMEOUT, exit_arguments, sav
 use super::gateway::{self, HOOK_START_TIMEOUT};
 use crate::host::changes::Changes;
 use crate::host::daemon::Daemon;
-use crate::host::node::Node;
+use crate::host::node::LocalNode;
 use crate::host::processes::{find_lock_owner, find_running};
 use crate::host::state_dir::poll;
 use crate::ovs::appctl;
@@ -96,7 +96,7 @@ fn is_in_this_container(pid: i32) -> bool {
 
 /// Runs the hook. `stop_timeout` begins once the gateway ports have moved.
 pub async fn run(
-    node: &Node,
+    node: &LocalNode,
     daemon: Daemon,
     move_timeout: Duration,
     stop_timeout: Duration,
@@ -127,7 +127,7 @@ pub async fn run(
         .with_context(|| format!("cannot connect to {daemon}: start it without --unixctl"))
 }
 
-async fn prepare_switch(node: &Node, move_timeout: Duration, stop_timeout: Duration) {
+async fn prepare_switch(node: &LocalNode, move_timeout: Duration, stop_timeout: Duration) {
     let daemon = Daemon::OvsVswitchd;
     // A kubelet that restarts runs the hook again, beside the first one.
     let lock = poll(|| node.state_dir.try_lock_hook(daemon));
@@ -153,7 +153,7 @@ async fn prepare_switch(node: &Node, move_timeout: Duration, stop_timeout: Durat
 
 /// Waits until `ovs-vswitchd` no longer needs the database. If `ovs-vswitchd` was still waiting for
 /// its flows, this is the last chance to remove `flow-restore-wait`.
-pub(super) async fn prepare_database(node: &Node) {
+pub(super) async fn prepare_database(node: &LocalNode) {
     gateway::wait_for_switch(node).await;
     node.cancel_flow_restore_wait().await;
 

@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 use super::child::{STOP_TIMEOUT, exit_code, pid_of, wait_for_child};
 use super::pre_stop::{Process, prepare_database};
 use crate::host::daemon::Daemon;
-use crate::host::node::Node;
+use crate::host::node::LocalNode;
 use crate::host::state_dir::{LOCK_POLL_INTERVAL, poll};
 use crate::ovs::datapath::{KERNEL_DATAPATH, uses_kernel_datapath};
 use crate::ovs::tunnels::remove_all_overrides;
@@ -32,7 +32,7 @@ const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs `command` until it exits or SIGTERM arrives, and returns the container's exit code.
 pub async fn run(
-    node: &Node,
+    node: &LocalNode,
     daemon: Daemon,
     command: &[OsString],
     shutdown: &Shutdown,
@@ -69,7 +69,7 @@ pub async fn run(
 /// Begins the warm restart, and starts the command. The caller keeps `daemon_lock` and `child`, so
 /// that it can cancel this at any point and clean up.
 async fn start<'a>(
-    node: &Node,
+    node: &LocalNode,
     daemon: Daemon,
     command: &[OsString],
     daemon_lock: &mut Option<File>,
@@ -117,7 +117,11 @@ fn spawn(command: &[OsString]) -> anyhow::Result<Child> {
 }
 
 /// Takes the daemon's lock, and waits for the previous daemon to exit and for the database.
-async fn wait_for_node(node: &Node, daemon: Daemon, lock: &mut Option<File>) -> anyhow::Result<()> {
+async fn wait_for_node(
+    node: &LocalNode,
+    daemon: Daemon,
+    lock: &mut Option<File>,
+) -> anyhow::Result<()> {
     let taken = poll(|| node.state_dir.try_lock_daemon(daemon)).await;
     *lock = Some(taken.context("mount the host's /run/ovn-chassis, and run as root")?);
 
@@ -133,7 +137,7 @@ async fn wait_for_node(node: &Node, daemon: Daemon, lock: &mut Option<File>) -> 
     Ok(())
 }
 
-async fn begin_warm_restart(node: &Node, daemon: Daemon) -> anyhow::Result<()> {
+async fn begin_warm_restart(node: &LocalNode, daemon: Daemon) -> anyhow::Result<()> {
     if daemon == Daemon::OvnController {
         return Ok(node.begin_flow_install().await?);
     }
@@ -147,7 +151,7 @@ async fn begin_warm_restart(node: &Node, daemon: Daemon) -> anyhow::Result<()> {
 }
 
 /// Undoes what is left of a warm restart.
-async fn abandon_warm_restart(node: &Node) {
+async fn abandon_warm_restart(node: &LocalNode) {
     node.cancel_flow_restore_wait().await;
     // This fails unless the command has left the daemon running in the background.
     let _ = remove_all_overrides(&Daemon::OvsVswitchd.control_socket(&node.dirs)).await;
@@ -155,7 +159,7 @@ async fn abandon_warm_restart(node: &Node) {
 
 /// Stops the daemon before the command gets the signal. A script that handles SIGTERM may otherwise
 /// delete the kernel's flows or the Chassis row.
-async fn stop_daemon(node: &Node, daemon: Daemon) {
+async fn stop_daemon(node: &LocalNode, daemon: Daemon) {
     let Ok(Some(process)) = Process::find(&node.dirs, daemon).await else {
         return;
     };

@@ -1,9 +1,9 @@
 //! What the agent and the hooks share on a node: the state directory, the node lock, and the steps
 //! of a warm restart.
 //!
-//! A daemon is *external* in sidecar mode (`--external`), where the user's own pods run it.
-//! Otherwise the operator's pods do. In both modes, the *entrypoint* is `ovn-chassis hook start`,
-//! which runs the daemon as its child.
+//! In sidecar mode (`--external`), the user's own pods run the daemons. Otherwise the operator's
+//! pods do. In both modes, the container's entrypoint is `ovn-chassis hook start`, which runs the
+//! daemon as its child.
 
 pub mod changes;
 pub mod daemon;

@@ -1,13 +1,13 @@
-//! The directories of a node, parsed from flags and the environment.
+//! The node that this process runs on.
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
 
 use super::state_dir::StateDir;
 use crate::ovs::rundir::RunDirs;
 
-/// The directories that all pods of one node share.
+/// Gives access to this node's daemons and state files, through directories that its pods share.
 #[derive(Debug, Clone, clap::Args)]
-pub struct Node {
+pub struct LocalNode {
     #[command(flatten)]
     pub dirs: RunDirs,
     /// Directory with this node's state files and locks

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::daemon::Daemon;
-use super::node::Node;
+use super::node::LocalNode;
 use super::state_dir::{read_state, replace_state};
 use super::warm_restart::{FLOW_RESTORE_WAIT_TIMEOUT, read_boot_id, uptime};
 use crate::ovs::openflow::{
@@ -67,7 +67,7 @@ impl Snapshot {
     }
 }
 
-impl Node {
+impl LocalNode {
     /// Whether the running `ovs-vswitchd` has yet to receive the saved rules.
     pub fn is_openflow_restore_pending(&self) -> bool {
         self.state_dir.file(PENDING_FILE).exists()

@@ -17,7 +17,7 @@ use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 use super::daemon::Daemon;
-use super::node::Node;
+use super::node::LocalNode;
 use crate::ovs::datapath::KERNEL_DATAPATH;
 use crate::ovs::rundir::RunDirs;
 
@@ -41,11 +41,11 @@ struct Evidence {
     pid: Option<i32>,
 }
 
-impl Node {
+impl LocalNode {
     /// Whether the daemon is running, or that cannot be ruled out. The operator's daemons hold a
-    /// lock in the state directory, but an external one only holds that of its pidfile.
+    /// lock in the state directory, but in sidecar mode a daemon only locks its pidfile.
     pub(crate) fn is_running(&self, daemon: Daemon) -> bool {
-        if self.dirs.is_external {
+        if self.dirs.is_sidecar_mode {
             return !matches!(find_lock_owner(&daemon.pid_file(&self.dirs)), Ok(None));
         }
         self.state_dir.is_daemon_locked(daemon).unwrap_or(true)

@@ -19,7 +19,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::daemon::Daemon;
-use super::node::Node;
+use super::node::LocalNode;
 use super::openflow::STALE_SNAPSHOT_THRESHOLD;
 use super::state_dir::{LockError, read_state, replace_state};
 use super::warm_restart::{FLOW_RESTORE_WAIT_TIMEOUT, uptime};
@@ -42,7 +42,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// PID 1 has other work, so the remaining tunnels are left to the next poll.
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl Node {
+impl LocalNode {
     pub(crate) async fn fetch_bfd_sessions(
         &self,
     ) -> Result<BTreeMap<String, Session>, AppctlError> {
@@ -177,7 +177,7 @@ pub(crate) struct TunnelOverrides {
 
 impl TunnelOverrides {
     /// Takes over the tunnels that the previous `ovs-vswitchd` was forwarding on.
-    pub(crate) fn load(node: &Node) -> Self {
+    pub(crate) fn load(node: &LocalNode) -> Self {
         let mut previous = node.begin_tunnel_restore().unwrap_or_else(|error| {
             tracing::warn!(
                 "cannot read the saved tunnels; they may drop packets until BFD is up: {error}"
@@ -186,7 +186,7 @@ impl TunnelOverrides {
         });
         // If the daemon outlived this process, nobody would remove the overrides, and dead peers
         // would look alive. So this must be the container's main process, as sidecar mode assumes.
-        if std::process::id() != 1 && !node.dirs.is_external {
+        if std::process::id() != 1 && !node.dirs.is_sidecar_mode {
             previous.clear();
         }
 
@@ -199,7 +199,7 @@ impl TunnelOverrides {
     }
 
     /// Updates the overrides. Returns the delay until the next call, or `None` if none is left.
-    pub(crate) async fn reconcile(&mut self, node: &Node) -> Option<Duration> {
+    pub(crate) async fn reconcile(&mut self, node: &LocalNode) -> Option<Duration> {
         if self.previous.is_empty() {
             node.finish_tunnel_restore();
             return None;
@@ -228,7 +228,7 @@ impl TunnelOverrides {
     }
 
     /// Overrides all tunnels once, and then removes the overrides that are not needed.
-    async fn apply(&mut self, node: &Node) -> Result<(), AppctlError> {
+    async fn apply(&mut self, node: &LocalNode) -> Result<(), AppctlError> {
         let socket = Daemon::OvsVswitchd.control_socket(&node.dirs);
         if self.overridden.is_none() {
             if !has_created_bridges(&socket).await {

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::changes::Changes;
 use super::daemon::Daemon;
-use super::node::Node;
+use super::node::LocalNode;
 use super::state_dir::{LockError, poll, read_state, replace_state, try_lock};
 use crate::ovs::datapath;
 
@@ -112,7 +112,7 @@ pub fn read_boot_id() -> String {
     std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default()
 }
 
-impl Node {
+impl LocalNode {
     fn restart_file(&self, daemon: Daemon) -> PathBuf {
         self.state_dir.file(format!("{daemon}.restart"))
     }
@@ -205,7 +205,7 @@ impl Node {
     /// Returns whether the flag was set.
     async fn try_begin_flow_restore_wait(&self) -> anyhow::Result<bool> {
         let _lock = self.lock_warm_restart().await?;
-        if !self.dirs.is_external {
+        if !self.dirs.is_sidecar_mode {
             datapath::remove_wait_before_clear(&self.dirs).await?;
         }
         if datapath::uses_kernel_datapath(&self.dirs).await? != Some(true) {
@@ -282,8 +282,8 @@ impl Node {
 
     /// Preserves the old flows and records the restart, before `ovn-controller` starts.
     pub(crate) async fn begin_flow_install(&self) -> Result<(), LockError> {
-        // The settings of external daemons belong to the user.
-        if !self.dirs.is_external
+        // In sidecar mode, the settings belong to the user.
+        if !self.dirs.is_sidecar_mode
             && let Err(error) = datapath::set_wait_before_clear(&self.dirs).await
         {
             tracing::warn!("ovn-controller may clear the old flows too early: {error}");

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 
 use crate::host::daemon::Daemon;
-use crate::host::node::Node;
+use crate::host::node::LocalNode;
 use crate::host::processes::{
     describe, find_datapath_user, find_listener, find_running, list_control_sockets,
     parse_listeners, read_socket_table,
@@ -20,7 +20,7 @@ use crate::host::processes::{
 use crate::ovs::rundir::RunDirs;
 
 /// Describes a foreign daemon that blocks our `ovsdb-server`, which must not be running.
-pub async fn find_foreign_ovs(node: &Node) -> anyhow::Result<Option<String>> {
+pub async fn find_foreign_ovs(node: &LocalNode) -> anyhow::Result<Option<String>> {
     let server = find_running(Daemon::OvsdbServer, &node.dirs).await?;
 
     // The foreign ovsdb-server may only be restarting. If ours took its place, the foreign

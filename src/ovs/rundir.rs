@@ -38,7 +38,7 @@ pub struct RunDirs {
     /// True in sidecar mode (`--external`). The user's pods run the daemons then, and
     /// `ovsdb-server` has no private socket.
     #[arg(skip)]
-    pub is_external: bool,
+    pub is_sidecar_mode: bool,
 }
 
 impl RunDirs {
@@ -46,7 +46,7 @@ impl RunDirs {
     /// [`Self::public_db_socket`]. The operator's `ovsdb-server` has a private socket, so that its
     /// clients never touch the database of another Open vSwitch on the same host.
     pub fn db_socket(&self) -> PathBuf {
-        if self.is_external {
+        if self.is_sidecar_mode {
             return self.public_db_socket();
         }
         self.ovs.join("ovn-chassis-db.sock")

@@ -260,7 +260,7 @@ impl ControllerMetrics {
             }
         }
 
-        if node.is_candidate() {
+        if node.may_host_ports() {
             let ports = drain
                 .gateway_ports
                 .iter()

@@ -514,7 +514,7 @@ impl Iteration<'_> {
     async fn update_status(&mut self, rejection: Option<&KubeError>) -> Result<()> {
         let mut lifecycle = report::waiting(&self.observed, self.state, rejection);
         let chassis_node = &self.observed.chassis_node;
-        if chassis_node.is_candidate() || chassis_node.has_gateway_flag() {
+        if chassis_node.may_host_ports() || chassis_node.has_gateway_flag() {
             self.refresh_gateway_ports(&mut lifecycle);
         } else {
             lifecycle.gateway_ports.clear();

@@ -277,7 +277,7 @@ fn connection_changed(ctx: &Context, key: ObjectKey) {
     let waiting = ctx
         .chassis_nodes_of(&key)
         .into_iter()
-        .filter(|node| node.phase() != NodePhase::Active || node.is_candidate())
+        .filter(|node| node.phase() != NodePhase::Active || node.may_host_ports())
         .map(|node| ObjectKey::from_object(&*node));
     ctx.node_reconciler.enqueue(waiting);
     ctx.chassis_reconciler.enqueue([key]);

@@ -5,7 +5,7 @@ use std::time::Instant;
 use ovn_chassis_api::{ProbeStatus, StopRequest, TransferEndpoint, TransferResult};
 
 use crate::agent::apply::history::ApplyHistory;
-use crate::agent::gateway_probe::history::ProbeResults;
+use crate::agent::gateway_probe::history::GatewayProbeResults;
 use crate::agent::gateway_probe::plan::{find_problems as find_probe_problems, list_statuses};
 use crate::agent::health::HealthHistory;
 use crate::agent::health::checks::{self, Problems};
@@ -21,7 +21,7 @@ pub struct Inputs {
     pub health: HealthHistory,
     pub problems: Problems,
     pub used_networks: UsedNetworks,
-    pub gateway_probes: ProbeResults,
+    pub gateway_probes: GatewayProbeResults,
     pub stop_request: Option<StopRequest>,
     pub transfer_endpoint: Option<TransferEndpoint>,
     pub transfer_results: Vec<TransferResult>,
@@ -44,7 +44,7 @@ impl Inputs {
     }
 
     /// Returns `status.probes`.
-    pub fn probe_statuses(&self) -> Vec<ProbeStatus> {
+    pub fn gateway_probe_statuses(&self) -> Vec<ProbeStatus> {
         list_statuses(&self.snapshot, &self.health, &self.gateway_probes)
     }
 
@@ -55,7 +55,7 @@ impl Inputs {
         found.extend(self.health.find_unused_missing_uplinks());
         found.extend(find_probe_problems(
             &self.gateway_probes,
-            &self.probe_statuses(),
+            &self.gateway_probe_statuses(),
         ));
         Some(found)
     }

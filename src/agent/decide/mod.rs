@@ -129,7 +129,7 @@ fn observed_status(inputs: &Inputs) -> OVNChassisNodeStatus {
             ovn: snapshot.probes.ovn_version.clone(),
             agent: Some(BUILD_VERSION.clone()),
         }),
-        probes: inputs.probe_statuses(),
+        probes: inputs.gateway_probe_statuses(),
         stop_request: inputs.stop_request,
         workloads_unbound: snapshot.links.as_ref().is_some_and(|links| {
             !links.workloads.is_empty() && !links.workloads.values().any(|is_bound| *is_bound)

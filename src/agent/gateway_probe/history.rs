@@ -25,7 +25,7 @@ pub struct Target {
 
 /// The state of the probe of one [`Target`].
 #[derive(Clone, Debug, Default)]
-pub struct ProbeResult {
+pub struct GatewayProbeResult {
     pub state: ProbeState,
     /// When the latest request that was answered was sent.
     pub confirmed_at: Option<Instant>,
@@ -33,14 +33,14 @@ pub struct ProbeResult {
     pub error: Option<String>,
 }
 
-impl ProbeResult {
+impl GatewayProbeResult {
     /// Whether the state is `Answered` only because of requests that were sent before `time`.
     pub fn is_older_than(&self, time: Instant) -> bool {
         self.state == ProbeState::Answered && self.confirmed_at < Some(time)
     }
 }
 
-pub type ProbeResults = BTreeMap<Target, ProbeResult>;
+pub type GatewayProbeResults = BTreeMap<Target, GatewayProbeResult>;
 
 /// The recent answers to a probe.
 #[derive(Debug, Default)]
@@ -74,8 +74,8 @@ impl ProbeHistory {
         }
     }
 
-    pub fn result(&self, error: Option<String>) -> ProbeResult {
-        ProbeResult {
+    pub fn result(&self, error: Option<String>) -> GatewayProbeResult {
+        GatewayProbeResult {
             state: self.state,
             confirmed_at: self.confirmed_at,
             error,

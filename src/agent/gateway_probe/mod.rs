@@ -17,7 +17,7 @@ use tokio::sync::watch;
 
 pub use frames::Mac;
 use frames::{Request, parse_answer};
-use history::{ProbeHistory, ProbeResult, ProbeResults, Target};
+use history::{GatewayProbeResult, GatewayProbeResults, ProbeHistory, Target};
 use socket::PacketSocket;
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
@@ -25,14 +25,14 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// Probes the `targets`. Receivers of `publish` are woken only if a state or an error has changed.
 pub async fn probe_networks(
     mut targets: watch::Receiver<Vec<Target>>,
-    publish: &watch::Sender<ProbeResults>,
+    publish: &watch::Sender<GatewayProbeResults>,
 ) -> Infallible {
     let mut probers: BTreeMap<Target, Prober> = BTreeMap::new();
     loop {
         let wanted = targets.borrow_and_update().clone();
         probers.retain(|target, _| wanted.contains(target));
 
-        let mut results = ProbeResults::new();
+        let mut results = GatewayProbeResults::new();
         for target in wanted {
             let result = probers.entry(target.clone()).or_default().run(&target);
             results.insert(target, result);
@@ -52,7 +52,7 @@ pub async fn probe_networks(
     }
 }
 
-fn summarize(results: &ProbeResults) -> impl Iterator<Item = impl PartialEq> {
+fn summarize(results: &GatewayProbeResults) -> impl Iterator<Item = impl PartialEq> {
     let results = results.iter();
     results.map(|(target, result)| (target.clone(), result.state, result.error.clone()))
 }
@@ -69,7 +69,7 @@ struct Prober {
 
 impl Prober {
     /// Collects the answers to the previous requests, and sends the next ones.
-    fn run(&mut self, target: &Target) -> ProbeResult {
+    fn run(&mut self, target: &Target) -> GatewayProbeResult {
         let Ok(address) = target.probe.address.parse() else {
             let error = format!("{} is not an IP address", target.probe.address);
             return self.history.result(Some(error));

@@ -4,14 +4,14 @@
 use ovn_chassis_api::hash::sha256_hex;
 use ovn_chassis_api::{ProbeState, ProbeStatus, Role};
 
-use super::history::{ProbeResults, Target};
+use super::history::{GatewayProbeResults, Target};
 use crate::agent::health::HealthHistory;
 use crate::agent::observe::snapshot::Snapshot;
 
 /// Returns the probes of the settings in effect, if the node may host gateway ports.
 fn configured_targets(snapshot: &Snapshot, health: &HealthHistory) -> Vec<Target> {
     let node = &snapshot.chassis_node;
-    if node.spec.role != Role::Gateway && !node.is_candidate() {
+    if node.spec.role != Role::Gateway && !node.may_host_ports() {
         return Vec::new();
     }
 
@@ -45,7 +45,7 @@ pub fn plan_targets(snapshot: &Snapshot, health: &HealthHistory) -> Vec<Target> 
 pub fn list_statuses(
     snapshot: &Snapshot,
     health: &HealthHistory,
-    results: &ProbeResults,
+    results: &GatewayProbeResults,
 ) -> Vec<ProbeStatus> {
     let statuses = configured_targets(snapshot, health)
         .into_iter()
@@ -61,7 +61,7 @@ pub fn list_statuses(
 }
 
 /// Describes the probes that cannot be sent or get no answer.
-pub fn find_problems(results: &ProbeResults, statuses: &[ProbeStatus]) -> Vec<String> {
+pub fn find_problems(results: &GatewayProbeResults, statuses: &[ProbeStatus]) -> Vec<String> {
     let mut problems = Vec::new();
     for (Target { network, .. }, result) in results {
         if let Some(error) = &result.error {

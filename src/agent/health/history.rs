@@ -47,7 +47,7 @@ impl HealthHistory {
             self.tunnels.restart_grace_period();
             self.peers = Peers::restore(&self.peers.unreachable, now);
         }
-        let reports_peers = snapshot.chassis_node.is_candidate();
+        let reports_peers = snapshot.chassis_node.may_host_ports();
         if !reports_peers {
             self.peers = Peers::default();
         }

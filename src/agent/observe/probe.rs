@@ -16,7 +16,7 @@ use super::database::{next_change, read_settings};
 use super::host::{Address, read_addresses, read_conntrack, read_missing_modules};
 use super::workloads::Workloads;
 use crate::host::daemon::Daemon;
-use crate::host::node::Node;
+use crate::host::node::LocalNode;
 use crate::ovs::appctl::{AppctlError, OpenFlowCounts, fetch_openflow_counts};
 use crate::ovs::datapath::fetch_max_meters;
 use crate::ovs::rundir::RunDirs;
@@ -137,7 +137,7 @@ impl Probes {
 /// Probes the daemons periodically and publishes changed results. A database change or a restart
 /// step triggers a probe immediately, and so does a change of `is_frequent`.
 pub async fn probe_daemons(
-    node: &Node,
+    node: &LocalNode,
     mut view: View,
     mut restarts: watch::Receiver<()>,
     mut is_frequent: watch::Receiver<bool>,
@@ -213,7 +213,7 @@ pub async fn count_workloads(
     }
 }
 
-async fn query_daemons(node: &Node, probes: &mut Probes) {
+async fn query_daemons(node: &LocalNode, probes: &mut Probes) {
     let dirs = &node.dirs;
     let (vswitchd, status, ovn_version, pending_tunnels, openflow) = tokio::join!(
         query_version(Daemon::OvsVswitchd, dirs),
@@ -244,7 +244,7 @@ pub fn read_external_id(view: &View, key: &str) -> Option<String> {
 }
 
 /// The query starts a process, so each instance of `ovs-vswitchd` is asked once, after its restart.
-async fn query_meters(node: &Node, view: &View, probes: &Probes) -> Option<MeterSupport> {
+async fn query_meters(node: &LocalNode, view: &View, probes: &Probes) -> Option<MeterSupport> {
     if probes.vswitchd.is_err() || node.read_flow_restore_wait().is_some() {
         return None;
     }
@@ -262,7 +262,7 @@ async fn query_meters(node: &Node, view: &View, probes: &Probes) -> Option<Meter
     })
 }
 
-async fn read_host_state(node: &Node, probes: &mut Probes) {
+async fn read_host_state(node: &LocalNode, probes: &mut Probes) {
     probes.openflow_error = node.read_openflow_error();
     probes.addresses = read_addresses();
     probes.missing_modules = read_missing_modules();

@@ -25,7 +25,7 @@ pub enum DatabaseError {
 #[derive(Debug, Default)]
 pub struct Snapshot {
     /// Whether the agent runs with `--external`.
-    pub is_external: bool,
+    pub is_sidecar_mode: bool,
     pub chassis_node: OVNChassisNode,
     /// The fields of the spec that hold a default, because this version cannot decode them.
     pub unreadable_spec: Option<String>,
@@ -63,7 +63,7 @@ impl Snapshot {
     /// Returns what to append to the message that a daemon does not respond. `flag` sets the
     /// directory of its socket.
     pub fn socket_hint(&self, flag: &str) -> String {
-        if !self.is_external {
+        if !self.is_sidecar_mode {
             return String::new();
         }
         format!(

@@ -22,7 +22,7 @@ use super::announcements::announce_arrivals;
 use super::args::AgentArgs;
 use super::configurator::Configurator;
 use super::decide::{Inputs, Report};
-use super::gateway_probe::history::{ProbeResults, Target};
+use super::gateway_probe::history::{GatewayProbeResults, Target};
 use super::gateway_probe::{self, probe_networks};
 use super::metrics::AgentMetrics;
 use super::observe::database::{LocalDatabase, monitor_database, read_system_id_file};
@@ -36,7 +36,7 @@ use super::restart::{Restarts, complete_restarts};
 use super::stop_requests::relay_stop_requests;
 use super::sync_requests::answer_sync_requests;
 use super::transfers::Transfers;
-use crate::host::node::Node;
+use crate::host::node::LocalNode;
 use crate::host::node_lock::NodeLock;
 use crate::host::state_dir::LockError;
 use crate::ovs::vsctl::DatabaseChange;
@@ -48,7 +48,7 @@ const FIRST_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 pub async fn run<C: Configurator>(
     args: &AgentArgs,
     client: Client,
-    node: &Node,
+    node: &LocalNode,
     node_lock: &NodeLock,
     health: &Health,
     metrics: &AgentMetrics,
@@ -66,8 +66,8 @@ pub async fn run<C: Configurator>(
     let (restart_steps, restarts) = watch::channel(());
     let (publish_sync_generation, observed_sync_generation) = watch::channel(None);
     let (publish_stop, stop_request) = watch::channel(None);
-    let (publish_targets, probe_targets) = watch::channel(Vec::new());
-    let (publish_results, probe_results) = watch::channel(ProbeResults::new());
+    let (publish_targets, gateway_probe_targets) = watch::channel(Vec::new());
+    let (publish_results, gateway_probes) = watch::channel(GatewayProbeResults::new());
     let (publish_report, reports) = watch::channel(None);
     let (configurator, configurator_task) =
         C::start(args, node, view.clone(), publish_probes.subscribe());
@@ -101,13 +101,13 @@ pub async fn run<C: Configurator>(
         stop_request,
         transfer_results,
         publish_targets,
-        probe_results: probe_results.clone(),
+        gateway_probes: gateway_probes.clone(),
         publish_report,
         request_probes,
         inputs: Inputs {
             transfer_endpoint: Some(transfers.endpoint()),
             snapshot: Snapshot {
-                is_external: args.external,
+                is_sidecar_mode: args.external,
                 ..Snapshot::default()
             },
             ..Inputs::default()
@@ -126,7 +126,7 @@ pub async fn run<C: Configurator>(
         &key,
         &cache,
         changed,
-        probe_results,
+        gateway_probes,
         &publish_sync_generation,
     );
     let changed = chassis_node_changed.clone();
@@ -134,7 +134,7 @@ pub async fn run<C: Configurator>(
     let changed = chassis_node_changed.clone();
     let announce_task = announce_arrivals(&node.dirs, &key, &cache, changed, view.clone());
     let ready_task = become_ready(node, &args.pod_uid, view.clone(), reports.clone(), health);
-    let network_task = probe_networks(probe_targets, &publish_results);
+    let gateway_probe_task = probe_networks(gateway_probe_targets, &publish_results);
     let status_task = sync_status(
         api,
         key.clone(),
@@ -144,7 +144,8 @@ pub async fn run<C: Configurator>(
         reports,
         metrics,
     );
-    let probe_task = probe_daemons(node, view.clone(), restarts, is_frequent, &publish_probes);
+    let daemon_probe_task =
+        probe_daemons(node, view.clone(), restarts, is_frequent, &publish_probes);
     let workload_task = count_workloads(&database, view.clone(), &publish_probes);
     let restart_task = complete_restarts(&database, view, node, node_lock, restart_steps);
 
@@ -156,8 +157,8 @@ pub async fn run<C: Configurator>(
         never = announce_task => match never {},
         never = ready_task => match never {},
         result = transfers.run() => result,
-        never = network_task => match never {},
-        never = probe_task => match never {},
+        never = gateway_probe_task => match never {},
+        never = daemon_probe_task => match never {},
         never = workload_task => match never {},
         never = restart_task => match never {},
         never = configurator_task => match never {},
@@ -168,7 +169,7 @@ pub async fn run<C: Configurator>(
 struct Reconciler<'a, C> {
     configurator: C,
     args: &'a AgentArgs,
-    node: &'a Node,
+    node: &'a LocalNode,
     /// The agent writes only while its pod holds this node lock.
     node_lock: &'a NodeLock,
     metrics: &'a AgentMetrics,
@@ -183,7 +184,7 @@ struct Reconciler<'a, C> {
     stop_request: watch::Receiver<Option<StopRequest>>,
     transfer_results: watch::Receiver<Vec<TransferResult>>,
     publish_targets: watch::Sender<Vec<Target>>,
-    probe_results: watch::Receiver<ProbeResults>,
+    gateway_probes: watch::Receiver<GatewayProbeResults>,
     publish_report: watch::Sender<Option<Report>>,
     /// Whether the configurator needs frequent probes.
     request_probes: watch::Sender<bool>,
@@ -225,7 +226,7 @@ impl<C: Configurator> Reconciler<'_, C> {
                 _ = self.observed_sync_generation.changed() => {}
                 _ = self.stop_request.changed() => {}
                 _ = self.transfer_results.changed() => {}
-                _ = self.probe_results.changed() => {}
+                _ = self.gateway_probes.changed() => {}
                 () = self.configurator.changed() => {}
                 () = sleep_until(requeue_at) => {}
             }
@@ -341,7 +342,7 @@ impl<C: Configurator> Reconciler<'_, C> {
         let targets = gateway_probe::plan::plan_targets(&self.inputs.snapshot, &self.inputs.health);
         self.publish_targets
             .send_if_modified(|current| std::mem::replace(current, targets) != *current);
-        self.inputs.gateway_probes = self.probe_results.borrow_and_update().clone();
+        self.inputs.gateway_probes = self.gateway_probes.borrow_and_update().clone();
         *self.observed_sync_generation.borrow_and_update()
     }
 

@@ -14,7 +14,7 @@ use self::plan::{Completion, History, RestartState, check_controller, check_flow
 use super::observe::database::{next_change, read_settings};
 use crate::host::changes::Changes;
 use crate::host::daemon::Daemon;
-use crate::host::node::Node;
+use crate::host::node::LocalNode;
 use crate::host::node_lock::NodeLock;
 use crate::host::warm_restart::{Phase, WarmRestart, uptime};
 use crate::ovs::{appctl, datapath};
@@ -40,7 +40,7 @@ pub struct Restarts {
 
 impl Restarts {
     /// Reads the restart files in the state directory.
-    pub fn read(node: &Node) -> Self {
+    pub fn read(node: &LocalNode) -> Self {
         Self {
             vswitchd: node.read_restart(Daemon::OvsVswitchd),
             controller: node.read_restart(Daemon::OvnController),
@@ -52,7 +52,7 @@ impl Restarts {
 pub async fn complete_restarts(
     database: &Client,
     mut view: View,
-    node: &Node,
+    node: &LocalNode,
     node_lock: &NodeLock,
     restart_steps: watch::Sender<()>,
 ) -> Infallible {
@@ -71,7 +71,7 @@ pub async fn complete_restarts(
             restart_steps.send_replace(());
         }
 
-        if node.dirs.is_external && restarts == Restarts::default() {
+        if node.dirs.is_sidecar_mode && restarts == Restarts::default() {
             // Whoever runs these daemons may set `flow-restore-wait` for as long as they need.
             history = History::default();
             next_poll = None;
@@ -94,7 +94,7 @@ pub async fn complete_restarts(
 async fn poll(
     database: &Client,
     view: &View,
-    node: &Node,
+    node: &LocalNode,
     node_lock: &NodeLock,
     restarts: Restarts,
     history: &mut History,
@@ -171,14 +171,14 @@ fn has_started(restart: &WarmRestart) -> bool {
     restart.phase != Phase::Stopping
 }
 
-async fn query_daemons(node: &Node, database: &Client, observed: &mut RestartState) {
+async fn query_daemons(node: &LocalNode, database: &Client, observed: &mut RestartState) {
     let vswitchd = Daemon::OvsVswitchd.control_socket(&node.dirs);
     let counts = appctl::fetch_openflow_counts(&vswitchd, QUERY_TIMEOUT);
     let (counts, ()) = tokio::join!(counts, query_controller(node, database, observed));
     observed.rules = counts.ok().and_then(|counts| counts.rules);
 }
 
-async fn query_controller(node: &Node, database: &Client, observed: &mut RestartState) {
+async fn query_controller(node: &LocalNode, database: &Client, observed: &mut RestartState) {
     // Its state does not matter then, and it does not answer while it installs the flows.
     if observed.is_vswitchd_only() {
         return;

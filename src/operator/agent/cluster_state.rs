@@ -11,13 +11,13 @@ use tokio::sync::watch;
 use crate::agent::observe::database::next_change;
 use crate::agent::observe::probe::{Probes, QUERY_TIMEOUT, read_external_id};
 use crate::host::daemon::Daemon;
-use crate::host::node::Node;
+use crate::host::node::LocalNode;
 
 const COMMAND: &str = "sb-cluster-state-reset";
 
 /// Sends the command whenever `ovn-remote` or `cluster_id` may have come to mean another cluster.
 pub async fn reset_cluster_state(
-    node: &Node,
+    node: &LocalNode,
     mut view: View,
     mut probes: watch::Receiver<Probes>,
     mut cluster_id: watch::Receiver<Option<String>>,
@@ -62,7 +62,7 @@ impl Southbound {
 }
 
 async fn reset_if_needed(
-    node: &Node,
+    node: &LocalNode,
     probes: &Probes,
     current: Southbound,
     known: &mut Option<Southbound>,

@@ -11,14 +11,14 @@ use super::installation::Installation;
 use crate::agent::observe::database::next_change;
 use crate::agent::observe::probe::{Probes, QUERY_TIMEOUT};
 use crate::host::daemon::Daemon;
-use crate::host::node::Node;
+use crate::host::node::LocalNode;
 use crate::host::processes::find_listener;
 use crate::operator::foreign::{find_foreign_beside_ours, find_foreign_ovs};
 use crate::ovs::run::run;
 
 /// Inspects the node as often as its daemons are probed, and publishes changed results.
 pub async fn inspect_installation(
-    node: &Node,
+    node: &LocalNode,
     mut view: View,
     mut probes: watch::Receiver<Probes>,
     publish: watch::Sender<Option<Installation>>,
@@ -47,7 +47,7 @@ pub async fn inspect_installation(
     }
 }
 
-async fn detect_foreign_ovs(node: &Node, previous: &Installation) -> Option<String> {
+async fn detect_foreign_ovs(node: &LocalNode, previous: &Installation) -> Option<String> {
     let is_ours_running = node.state_dir.is_daemon_locked(Daemon::OvsdbServer);
     if !is_ours_running.unwrap_or(false) {
         return find_foreign_ovs(node).await.ok()?;

@@ -37,7 +37,7 @@ use crate::agent::decide::{Decision, Inputs};
 use crate::agent::observe::probe::Probes;
 use crate::agent::observe::snapshot::Snapshot;
 use crate::host::daemon::Daemon;
-use crate::host::node::Node;
+use crate::host::node::LocalNode;
 use crate::host::node_lock::NodeLock;
 use crate::host::warm_restart::uptime;
 use crate::ovs::vsctl::DatabaseChange;
@@ -67,7 +67,7 @@ pub struct ManagedNode {
 }
 
 impl Configurator for ManagedNode {
-    fn node_lock(args: &AgentArgs, node: &Node) -> NodeLock {
+    fn node_lock(args: &AgentArgs, node: &LocalNode) -> NodeLock {
         NodeLock::new(
             node.state_dir.clone(),
             Daemon::OvsdbServer,
@@ -77,7 +77,7 @@ impl Configurator for ManagedNode {
 
     fn start(
         args: &AgentArgs,
-        node: &Node,
+        node: &LocalNode,
         database: View,
         probes: watch::Receiver<Probes>,
     ) -> (Self, impl Future<Output = Infallible>) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::process::Child;
 use tokio::time::{Instant, sleep};
 
-use crate::host::node::Node;
+use crate::host::node::LocalNode;
 use crate::ovs::appctl::AppctlError;
 use crate::ovs::tunnels::mark_sessions_up;
 
@@ -14,7 +14,7 @@ const OVSDB_CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Short enough for the entrypoint to connect before `ovn-controller` does.
 const OVSDB_CONNECT_INTERVAL: Duration = Duration::from_millis(1);
 
-impl Node {
+impl LocalNode {
     /// Writes the state of the BFD sessions that are up to a newly started `ovsdb-server`.
     ///
     /// `Interface.bfd_status` is ephemeral (ovs-vswitchd.conf.db(5)), and a running `ovs-vswitchd`

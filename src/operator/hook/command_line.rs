@@ -56,7 +56,7 @@ mod tests {
             ovs: "/run/openvswitch".into(),
             ovn: "/run/ovn".into(),
             database: "/var/lib/openvswitch".into(),
-            is_external: false,
+            is_sidecar_mode: false,
         };
 
         for daemon in Daemon::ALL {

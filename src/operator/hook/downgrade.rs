@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::takeover::{BLOCKER_POLL_INTERVAL, report_blocker};
 use crate::host::daemon::Daemon;
-use crate::host::node::Node;
+use crate::host::node::LocalNode;
 use crate::host::state_dir::{LockError, read_state, replace_state};
 use crate::ovs::run::run as run_tool;
 
@@ -20,7 +20,10 @@ const DAEMON: Daemon = Daemon::OvnController;
 
 /// Waits while the image has an older OVN than the `ovn-controller` of the previous installation,
 /// even if that has exited in the meantime. `timeout` applies to each query of a version.
-pub(super) async fn wait_while_downgrade(node: &Node, timeout: Duration) -> anyhow::Result<()> {
+pub(super) async fn wait_while_downgrade(
+    node: &LocalNode,
+    timeout: Duration,
+) -> anyhow::Result<()> {
     let mut previous = fetch_previous_version(node, timeout).await?;
     if previous.is_empty() {
         return Ok(());
@@ -43,13 +46,13 @@ pub(super) async fn wait_while_downgrade(node: &Node, timeout: Duration) -> anyh
 }
 
 /// Ends the migration, once our `ovn-controller` is about to start.
-pub(super) fn forget_previous_version(node: &Node) -> Result<(), LockError> {
+pub(super) fn forget_previous_version(node: &LocalNode) -> Result<(), LockError> {
     replace_state(&state_file(node), "")
 }
 
 /// Returns the version of the previous installation's `ovn-controller`, and records it while that
 /// runs. The result is empty outside a migration.
-async fn fetch_previous_version(node: &Node, timeout: Duration) -> Result<String, LockError> {
+async fn fetch_previous_version(node: &LocalNode, timeout: Duration) -> Result<String, LockError> {
     let is_ours_running = || node.state_dir.is_daemon_locked(DAEMON);
     if !is_ours_running()?
         && let Ok(reply) = DAEMON.call_any_instance(&node.dirs, "version", timeout).await
@@ -62,6 +65,6 @@ async fn fetch_previous_version(node: &Node, timeout: Duration) -> Result<String
     read_state(&state_file(node))
 }
 
-fn state_file(node: &Node) -> PathBuf {
+fn state_file(node: &LocalNode) -> PathBuf {
     node.state_dir.file("previous-ovn-version")
 }

@@ -16,7 +16,7 @@ use anyhow::{Context, ensure};
 use super::pod::Pod;
 use super::schema::{copy_database, read_interface_names};
 use crate::host::daemon::Daemon;
-use crate::host::node::Node;
+use crate::host::node::LocalNode;
 use crate::host::state_dir::{LockError, read_state, read_uid, replace_state, write_uid};
 use crate::ovs::datapath::{KERNEL_DATAPATH, remove_flow_restore_wait};
 
@@ -80,7 +80,7 @@ fn count_listed(ports: &BTreeSet<String>, database: Option<&BTreeSet<String>>) -
 }
 
 /// Compares the databases on the node with the kernel datapath. Changes nothing.
-pub(super) async fn find_source(node: &Node) -> anyhow::Result<Source> {
+pub(super) async fn find_source(node: &LocalNode) -> anyhow::Result<Source> {
     let own = node.dirs.conf_db();
     let kernel_ports = read_kernel_ports().context("cannot list the kernel datapath's ports")?;
     let is_restart = Path::new(&read_state(&node.state_dir.file(ACTIVE_DATABASE))?) == own;
@@ -101,7 +101,7 @@ pub(super) async fn find_source(node: &Node) -> anyhow::Result<Source> {
 ///
 /// The file in the run directory is renamed last: an interrupted import is repeated, and a
 /// completed one never is.
-pub(super) fn adopt(node: &Node, source: &Source) -> anyhow::Result<()> {
+pub(super) fn adopt(node: &LocalNode, source: &Source) -> anyhow::Result<()> {
     let own = node.dirs.conf_db();
     let previous = node.dirs.run_conf_db();
 
@@ -128,7 +128,7 @@ pub(super) fn adopt(node: &Node, source: &Source) -> anyhow::Result<()> {
 }
 
 /// Records that another installation configures the datapath, so our next start is a first start.
-pub(super) fn disown_datapath(node: &Node) -> Result<(), LockError> {
+pub(super) fn disown_datapath(node: &LocalNode) -> Result<(), LockError> {
     replace_state(&node.state_dir.file(ACTIVE_DATABASE), "")
 }
 
@@ -182,7 +182,7 @@ fn is_serving_database(pod: &Pod) -> Result<bool, LockError> {
     Ok(pod.node_lock(daemon).is_held()? && pod.node.state_dir.is_daemon_locked(daemon)?)
 }
 
-fn has_previous_database(node: &Node) -> bool {
+fn has_previous_database(node: &LocalNode) -> bool {
     let previous = node.dirs.run_conf_db();
     previous.is_file() && !is_same_file(&previous, &node.dirs.conf_db())
 }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use crate::host::daemon::Daemon;
-use crate::host::node::Node;
+use crate::host::node::LocalNode;
 use crate::host::node_lock::NodeLock;
 use crate::host::state_dir::{LockError, PodUid};
 
@@ -11,7 +11,7 @@ use crate::host::state_dir::{LockError, PodUid};
 #[derive(Debug, Clone, clap::Args)]
 pub struct Pod {
     #[command(flatten)]
-    pub node: Node,
+    pub node: LocalNode,
     /// Directory in which ovn-controller waits for this node's certificate; overrides --tls-dir
     #[arg(long, env = "OVN_CHASSIS_CERTIFICATE_DIR", value_name = "DIR")]
     pub certificate_dir: Option<PathBuf>,

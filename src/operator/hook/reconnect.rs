@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 use super::pod::Pod;
 use crate::host::changes::Changes;
 use crate::host::daemon::Daemon;
-use crate::host::node::Node;
+use crate::host::node::LocalNode;
 use crate::host::state_dir::LockError;
 use crate::host::warm_restart::Phase;
 use crate::ovs::openflow::has_created_bridges;
@@ -90,7 +90,7 @@ fn is_old_pod_stopping(pod: &Pod) -> Result<bool, LockError> {
 }
 
 /// Suspends the daemon until this is cancelled.
-async fn suspend(node: &Node, pid: Pid) -> Infallible {
+async fn suspend(node: &LocalNode, pid: Pid) -> Infallible {
     // The reply shows that it has noticed the closed connections.
     let reply = Daemon::OvnController.call(&node.dirs, "version", SUSPENSION_TIMEOUT.get());
     let suspension = reply.await.ok().and_then(|_| Suspension::begin(pid));

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::migration::{self, Source};
 use super::pod::Pod;
 use crate::host::daemon::Daemon;
-use crate::host::node::Node;
+use crate::host::node::LocalNode;
 use crate::host::processes::{find_running, find_running_controller};
 use crate::host::state_dir::{LOCK_POLL_INTERVAL, LockError};
 use crate::operator::foreign::find_foreign_ovs;
@@ -60,7 +60,7 @@ pub(super) async fn acquire(pod: &Pod, daemon: Daemon) -> anyhow::Result<Option<
     }
 }
 
-async fn wait_for_other_instances(node: &Node, daemon: Daemon) -> anyhow::Result<()> {
+async fn wait_for_other_instances(node: &LocalNode, daemon: Daemon) -> anyhow::Result<()> {
     let mut lock_released_at = Instant::now();
     let mut is_reported = false;
     let mut next_snapshot = Instant::now();
@@ -108,14 +108,18 @@ async fn wait_for_other_instances(node: &Node, daemon: Daemon) -> anyhow::Result
 }
 
 /// Tells the probe and the agent why the daemon does not start.
-pub(super) fn report_blocker(node: &Node, daemon: Daemon, message: &str) -> Result<(), LockError> {
+pub(super) fn report_blocker(
+    node: &LocalNode,
+    daemon: Daemon,
+    message: &str,
+) -> Result<(), LockError> {
     if node.state_dir.write_blocker(daemon, Some(message))? {
         tracing::warn!("{daemon} is waiting: {message}");
     }
     Ok(())
 }
 
-fn missing_database_message(node: &Node, ports: &[String]) -> String {
+fn missing_database_message(node: &LocalNode, ports: &[String]) -> String {
     format!(
         "the kernel datapath has ports ({ports}) that are in neither {own} nor {previous}, and \
          starting Open vSwitch would unplug them. Copy the previous installation's conf.db to \

@@ -277,7 +277,7 @@ impl OVNChassisNode {
 
     /// Whether the node may host gateway ports: it is a gateway, or it has gateway rows without
     /// that role, as the host of an external port may.
-    pub fn is_candidate(&self) -> bool {
+    pub fn may_host_ports(&self) -> bool {
         let has_rows = self.lifecycle().placement.has_gateway_rows;
         self.spec.gateway || (has_rows && !self.phase().forbids_gateway_flag())
     }
@@ -290,7 +290,7 @@ impl OVNChassisNode {
 
     /// Whether the node hosts gateway ports or soon may, and is not being drained.
     pub fn can_be_parked(&self) -> bool {
-        self.spec.role == Role::Gateway || (self.keeps_rows() && self.is_candidate())
+        self.spec.role == Role::Gateway || (self.keeps_rows() && self.may_host_ports())
     }
 
     /// Why the node is parked, if it is.
@@ -404,7 +404,7 @@ impl OVNChassisNode {
     /// The address from and to which the node transfers connections, if it does.
     pub fn transfer_ip(&self) -> Option<IpAddr> {
         let ip = self.spec.node_ip.as_ref()?.parse().ok()?;
-        (self.spec.transfer_connections && self.is_candidate()).then_some(ip)
+        (self.spec.transfer_connections && self.may_host_ports()).then_some(ip)
     }
 
     /// `status.transferResults`.

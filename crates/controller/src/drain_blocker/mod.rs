@@ -189,7 +189,7 @@ impl DrainBlockers {
     }
 
     fn plan(&self, chassis_node: &Arc<OVNChassisNode>) -> Plan {
-        if !chassis_node.is_candidate() {
+        if !chassis_node.may_host_ports() {
             return Plan::Delete;
         }
         let owner = chassis_node.owner();

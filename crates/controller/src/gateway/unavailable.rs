@@ -34,7 +34,7 @@ impl Tracker {
         stored: Option<&UnavailablePorts>,
         now: Instant,
     ) -> Option<UnavailablePorts> {
-        let nodes = nodes.filter(|node| node.chassis_node.is_candidate());
+        let nodes = nodes.filter(|node| node.chassis_node.may_host_ports());
         let nodes = nodes.filter_map(|node| {
             let id = SystemId::new(node.chassis_node.spec.system_id.as_ref()?);
             Some((id, node))

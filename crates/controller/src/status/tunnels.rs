@@ -36,7 +36,7 @@ impl Tracker {
         now: Instant,
     ) -> Vec<FailedTunnel> {
         let listed: BTreeSet<_> = stored.iter().map(ends_of).collect();
-        let gateways = nodes.filter(|node| node.chassis_node.is_candidate());
+        let gateways = nodes.filter(|node| node.chassis_node.may_host_ports());
 
         let mut failures = BTreeMap::new();
         for tunnel in gateways.flat_map(|node| find_failures(cloud, node, &listed)) {

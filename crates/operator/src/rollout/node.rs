@@ -116,7 +116,7 @@ impl RolloutNode {
         let update = chassis_node.spec.current_update.as_ref();
         let is_parked = chassis_node.phase() == NodePhase::Parked;
         let has_moved = is_parked && update.is_some_and(|update| update.park);
-        let may_move = chassis_node.is_candidate() && !has_moved;
+        let may_move = chassis_node.may_host_ports() && !has_moved;
         Self {
             id: None,
             pods,
@@ -149,7 +149,7 @@ impl RolloutNode {
 
     /// Whether it has the gateway role, or hosts gateway ports without it.
     pub fn is_gateway(&self) -> bool {
-        self.spec().role == Role::Gateway || self.assessed.chassis_node.is_candidate()
+        self.spec().role == Role::Gateway || self.assessed.chassis_node.may_host_ports()
     }
 
     pub fn has_workloads(&self) -> bool {
@@ -324,7 +324,7 @@ impl OtherGateway {
     pub fn from_node(node: &AssessedNode) -> Option<Self> {
         let spec = &node.chassis_node.spec;
         let id = spec.system_id.as_ref()?;
-        node.chassis_node.is_candidate().then(|| Self {
+        node.chassis_node.may_host_ports().then(|| Self {
             id: SystemId::new(id),
             is_healthy: can_host_ports(node),
             is_updating: spec.current_update.is_some(),

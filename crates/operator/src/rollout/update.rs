@@ -180,7 +180,7 @@ pub fn must_park(
     change: Change,
     revision: &str,
 ) -> bool {
-    if !node.assessed.chassis_node.is_candidate() || node.restarts_in_place {
+    if !node.assessed.chassis_node.may_host_ports() || node.restarts_in_place {
         return false;
     }
     match change {

@@ -89,7 +89,7 @@ impl State {
             uplink_problems: &uplinks.problems,
             conditions: &conditions,
             uplinks: &health.uplinks,
-            gateway_probes: &inputs.probe_statuses(),
+            gateway_probes: &inputs.gateway_probe_statuses(),
         })
     }
 

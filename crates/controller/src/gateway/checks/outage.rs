@@ -53,7 +53,7 @@ pub fn find_outage(
     find_displaced: impl FnOnce() -> Hosts,
 ) -> Option<Outage> {
     let health = &node.health;
-    if !node.chassis.fails_over() || !node.chassis_node.is_candidate() || health.is_new {
+    if !node.chassis.fails_over() || !node.chassis_node.may_host_ports() || health.is_new {
         return None;
     }
 
