@@ -197,6 +197,12 @@ fn rejects_invalid_values() {
             r"podLabels.app\.kubernetes\.io/name=a",
             &["app.kubernetes.io/name"],
         ),
+        (
+            r"monitoring.labels.app\.kubernetes\.io/name=a",
+            &["app.kubernetes.io/name"],
+        ),
+        // Helm removes a value that is set to null, together with its default.
+        ("ovsdbVerify=null", &["missing", "ovsdbVerify"]),
         // The controller would take this for the name of a module, and log nothing.
         ("logLevel=verbose", &["/logLevel", "debug|trace"]),
         ("resources.limit.memory=1Gi", &["/resources", "'limit'"]),
