@@ -7,6 +7,7 @@ use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 use test_support::{poll_until, poll_until_true};
 
 use crate::scale::{applied_status, simulate_agents};
+use crate::sidecar::{Cloud, selecting};
 
 const NODE: &str = "node-a";
 
@@ -130,4 +131,20 @@ fn edit_is_in_progress_until_the_agents_have_applied_it() {
     edit_spec(&world, json!({"fabric": {}}));
     world.wait_condition("Stalled", "True", "UnsupportedField");
     assert_eq!(check_health(&world.chassis_object()), "Failed");
+}
+
+#[test]
+fn edit_that_selects_no_pods_stays_in_progress() {
+    let mut cloud = Cloud::new();
+    cloud.install("chassis");
+    cloud.start_agent();
+    let world = &cloud.world;
+    wait_for_health(world, "Current");
+
+    edit_spec(world, selecting("typo"));
+    world.wait_condition("NodesReady", "False", "PodsNotSelected");
+    assert_eq!(check_health(&world.chassis_object()), "InProgress");
+
+    edit_spec(world, selecting("chassis"));
+    wait_for_health(world, "Current");
 }

@@ -142,7 +142,7 @@ impl Cloud {
     }
 }
 
-fn selecting(app: &str) -> Value {
+pub fn selecting(app: &str) -> Value {
     json!({"externalPods": {"selector": {"matchLabels": {"app": app}}}})
 }
 

@@ -49,8 +49,7 @@ fn find(
     if let Some(condition) = conditions.iter().find(|c| prevents_progress(c)) {
         return Some(retype(condition, RECONCILING));
     }
-    let pending = facts.nodes.iter().filter(|node| is_pending(facts, node));
-    let names = Vec::from_iter(pending.map(|node| node.spec.node_name.clone()));
+    let names = list_pending(facts);
     (!names.is_empty()).then(|| ConditionSpec {
         type_: RECONCILING,
         status: true,
@@ -103,6 +102,17 @@ fn prevents_progress(condition: &ConditionSpec) -> bool {
         NODES_READY => condition.reason.parse::<MissingNodesReason>().is_ok(),
         _ => false,
     }
+}
+
+/// Names the nodes to wait for. If all nodes seem to be down, it names all of them, because the spec
+/// may be the cause. For example, `spec.externalPods.selector` may match none of their pods.
+fn list_pending(facts: &ChassisFacts<'_>) -> Vec<String> {
+    let mut assessments = facts.health.values();
+    let are_all_down = assessments.all(|health| health.absence.is_some());
+
+    let nodes = facts.nodes.iter();
+    let pending = nodes.filter(|node| are_all_down || is_pending(facts, node));
+    pending.map(|node| node.spec.node_name.clone()).collect()
 }
 
 /// Whether the node has yet to run with the spec, or to leave. A node that has worked and is down
