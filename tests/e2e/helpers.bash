@@ -336,3 +336,20 @@ assert_no_loss() {
   assert_output "more than $1 packets were sent and none was lost: $2" 'true 0' \
     jq -r --argjson min "$1" '"\(.sent > $min) \(.lost)"' <<<"$2"
 }
+
+# take_bundle ARGUMENT...: unpacks a new support bundle into $bundle.
+take_bundle() {
+  local directory
+  directory=$(mktemp -d "$BATS_TEST_TMPDIR/bundle.XXXXXX")
+  ovn-chassis support-bundle -o "$directory/bundle.tar.gz" "$@"
+  tar -xzf "$directory/bundle.tar.gz" -C "$directory"
+  bundle=$directory/ovn-chassis-support
+}
+
+assert_bundle_is_complete() {
+  local text
+  assert_output 'everything could be read' '' cat "$bundle/errors.txt"
+  for text in 'Bridge br-ex' 'Remote Session State: up' '^connected'; do
+    assert_output_matches 'the state of node-a' "$text" cat "$bundle/nodes/node-a.txt"
+  done
+}

@@ -2,27 +2,35 @@
 
 use anyhow::{Context, Result, anyhow, bail};
 use futures::AsyncReadExt as _;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use kube::api::{AttachParams, LogParams};
 use kube::{Api, Client, ResourceExt};
 use ovn_chassis_runtime::k8s::call;
+use ovn_chassis_runtime::k8s::pods::PodView;
 use tokio::io::AsyncReadExt as _;
 
 use super::archive::{Entry, TRANSFER_TIMEOUT};
 
 const MAX_LOG_LINES: i64 = 10_000;
 const MAX_ENTRY_BYTES: u64 = 8 << 20;
+const AGENT_CONTAINER: &str = "agent";
+const DATABASE_CONTAINER: &str = "ovsdb-server";
 
 /// Prints each command and its output. A daemon that is down fails only its own commands. The
-/// sockets are named, because the PIDs in the pidfiles belong to other containers.
+/// sockets are named, because the PIDs in the pidfiles belong to other containers. The newest socket
+/// of a daemon is the one in use, since a crash leaves the old one behind.
 const STATE_SCRIPT: &str = r#"
 run() { echo "\$ $*"; "$@" 2>&1; echo; }
+socket() {
+  ls -t "${OVS_RUNDIR:-/run/openvswitch}/$1".*ctl "${OVN_RUNDIR:-/run/ovn}/$1".*ctl 2>/dev/null |
+    grep -m 1 . || echo "$1"
+}
 run ovs-vsctl --timeout=5 show
 run ovs-vsctl --timeout=5 list Open_vSwitch
 for command in bfd/show dpif/show bond/show; do
-  run ovs-appctl --timeout=5 -t "$OVS_RUNDIR/ovs-vswitchd.ctl" $command
+  run ovs-appctl --timeout=5 -t "$(socket ovs-vswitchd)" $command
 done
-run ovs-appctl --timeout=5 -t "$OVN_RUNDIR/ovn-controller.ctl" connection-status
+run ovs-appctl --timeout=5 -t "$(socket ovn-controller)" connection-status
 "#;
 
 /// The log of one container.
@@ -36,13 +44,8 @@ pub struct Log<'a> {
 impl<'a> Log<'a> {
     /// Returns the logs that a pod has, according to its status.
     pub fn of_pod(pod: &'a Pod) -> Vec<Self> {
-        let statuses = pod.status.iter().flat_map(|status| {
-            let init_containers = status.init_container_statuses.iter().flatten();
-            init_containers.chain(status.container_statuses.iter().flatten())
-        });
-
         let mut logs = Vec::new();
-        for status in statuses {
+        for status in container_statuses(pod) {
             for (state, is_previous) in [(&status.state, false), (&status.last_state, true)] {
                 if state
                     .iter()
@@ -90,10 +93,10 @@ impl<'a> Log<'a> {
     }
 }
 
-/// Reads the bridges and the BFD sessions of a node through its `ovs` pod.
-pub async fn fetch_node_state(client: &Client, node: &str, pod: Option<&Pod>) -> Entry {
+/// Reads the bridges and the BFD sessions of a node through one of its pods.
+pub async fn fetch_node_state(client: &Client, node: &str, pods: Vec<&Pod>) -> Entry {
     let mut output = Vec::new();
-    let error = transfer(run_state_script(client, pod, &mut output))
+    let error = transfer(run_state_script(client, &pods, &mut output))
         .await
         .err();
     Entry {
@@ -103,13 +106,40 @@ pub async fn fetch_node_state(client: &Client, node: &str, pod: Option<&Pod>) ->
     }
 }
 
-async fn run_state_script(client: &Client, pod: Option<&Pod>, output: &mut Vec<u8>) -> Result<()> {
-    let pod = pod.context("the node has no ovs pod")?;
+/// Returns the pod that is most likely to run a command, and its container that has the tools and
+/// the sockets of Open vSwitch. A replacement pod works too, because the pods share the sockets.
+fn choose_container<'a>(pods: &[&'a Pod]) -> Option<(&'a Pod, &'static str)> {
+    let with_agent = pods
+        .iter()
+        .filter(|pod| has_container(pod, AGENT_CONTAINER));
+    let views = with_agent.map(|pod| (*pod, PodView::from_pod(pod)));
+    let (pod, view) =
+        views.max_by_key(|(_, view)| (!view.terminating, view.ready, view.running))?;
+
+    // The operator gives its agent a small memory limit.
+    if view.is_ovs() && has_container(pod, DATABASE_CONTAINER) {
+        return Some((pod, DATABASE_CONTAINER));
+    }
+    Some((pod, AGENT_CONTAINER))
+}
+
+fn has_container(pod: &Pod, name: &str) -> bool {
+    container_statuses(pod).any(|status| status.name == name)
+}
+
+/// Includes those of the init containers, and therefore of the sidecars.
+fn container_statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
+    pod.status.iter().flat_map(|status| {
+        let init_containers = status.init_container_statuses.iter().flatten();
+        init_containers.chain(status.container_statuses.iter().flatten())
+    })
+}
+
+async fn run_state_script(client: &Client, pods: &[&Pod], output: &mut Vec<u8>) -> Result<()> {
+    let (pod, container) = choose_container(pods)
+        .with_context(|| format!("no chassis pod has a container named {AGENT_CONTAINER}"))?;
     let api = Api::<Pod>::namespaced(client.clone(), &pod.namespace().unwrap_or_default());
-    // This container also runs while ovs-vswitchd is crashing, and has no small memory limit.
-    let params = AttachParams::default()
-        .container("ovsdb-server")
-        .stderr(false);
+    let params = AttachParams::default().container(container).stderr(false);
     let name = pod.name_any();
     let request = api.exec(&name, ["/bin/sh", "-c", STATE_SCRIPT], &params);
     let mut process = call(format!("cannot execute in pod {name}"), request).await?;

@@ -22,7 +22,7 @@ use ovn_chassis_api::names::ObjectKey;
 use ovn_chassis_api::versions::BUILD_VERSION;
 use ovn_chassis_api::{OVNChassis, OVNChassisNode};
 use ovn_chassis_runtime::k8s::call;
-use ovn_chassis_runtime::k8s::pods::{self, PodView};
+use ovn_chassis_runtime::k8s::pods;
 use ovn_chassis_runtime::ops::Shutdown;
 
 use self::archive::{Archive, Entry};
@@ -220,21 +220,11 @@ impl Installation {
         requests.extend(others.flat_map(Log::of_pod).map(fetch_log));
 
         for (node, pods) in nodes {
-            requests.push(fetch_node_state(client, node, choose_ovs_pod(&pods)).boxed_local());
+            requests.push(fetch_node_state(client, node, pods.clone()).boxed_local());
             requests.extend(pods.into_iter().flat_map(Log::of_pod).map(fetch_log));
         }
         requests
     }
-}
-
-/// Returns the `ovs` pod of a node that is most likely to run a command. A replacement pod works
-/// too, because the pods share the sockets.
-fn choose_ovs_pod<'a>(pods: &[&'a Pod]) -> Option<&'a Pod> {
-    let views = pods.iter().map(|pod| (*pod, PodView::from_pod(pod)));
-    let best = views
-        .filter(|(_, view)| view.is_ovs())
-        .max_by_key(|(_, view)| (!view.terminating, view.ready, view.running));
-    best.map(|(pod, _)| pod)
 }
 
 /// Returns the objects, or `None` after recording the error.

@@ -21,22 +21,10 @@ count_connected_nodes() {
       | length'
 }
 
-# take_bundle ARGUMENT...: unpacks a new support bundle into $bundle.
-take_bundle() {
-  local directory
-  directory=$(mktemp -d "$BATS_TEST_TMPDIR/bundle.XXXXXX")
-  ovn-chassis support-bundle -o "$directory/bundle.tar.gz" "$@"
-  tar -xzf "$directory/bundle.tar.gz" -C "$directory"
-  bundle=$directory/ovn-chassis-support
-}
-
 @test "support bundle has objects, logs and the state of the nodes, but no key" {
   take_bundle
 
-  assert_output 'everything could be read' '' cat "$bundle/errors.txt"
-  for text in 'Bridge br-ex' 'Remote Session State: up' '^connected'; do
-    assert_output_matches 'the state of node-a' "$text" cat "$bundle/nodes/node-a.txt"
-  done
+  assert_bundle_is_complete
   assert_output_matches 'the log of a daemon' 'started with PID' \
     cat "$bundle/logs/$NAMESPACE/$(pod_on node-c ovs)/ovs-vswitchd.log"
   assert_output_matches 'the log of the leader' 'database connected' \

@@ -44,6 +44,11 @@ setup_file() { deploy_example; }
   assert_park_keeps_traffic
 }
 
+@test "support bundle has the state of the nodes" {
+  take_bundle
+  assert_bundle_is_complete
+}
+
 @test "uplink failure moves traffic away and back" {
   assert_fails_over set_carrier "$MAX_FAILOVER_LOSS"
 }
