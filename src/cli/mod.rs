@@ -64,9 +64,9 @@ pub enum Command {
     Ports(ports::PortsArgs),
     /// Show the chassis nodes, with the cause of each problem.
     ///
-    /// Exits with status 1 if no controller is running, a node is not ready, a gateway port or a
-    /// tunnel of these nodes carries no traffic, no gateway gets an answer to a probe, or a rollout
-    /// has stopped.
+    /// Exits with status 1 if no controller is running, the controller cannot use the spec or the
+    /// databases, a node is not ready, a gateway port or a tunnel of these nodes carries no
+    /// traffic, no gateway gets an answer to a probe, or a rollout has stopped.
     Status(status::StatusArgs),
     /// Write one archive with the objects, events, logs and node state for a bug report.
     ///

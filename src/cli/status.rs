@@ -144,8 +144,7 @@ fn format_optional(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
-/// Prints the nodes. Without `--watch`, fails if no controller is running, a node is not ready, a
-/// gateway port carries no traffic, a tunnel has failed, or a rollout has stopped.
+/// Prints the nodes. Without `--watch`, fails for the problems that the command's help lists.
 pub async fn run(args: StatusArgs) -> Result<()> {
     let cluster = Cluster::connect(&args.target).await?;
     let node_events = watcher(cluster.api::<OVNChassisNode>(), watcher::Config::default());
@@ -174,6 +173,8 @@ pub async fn run(args: StatusArgs) -> Result<()> {
         if !args.watch {
             has_controller?;
             ensure_reconciled(&chassis)?;
+            ensure_true(&chassis, SPEC_ACCEPTED, "is not accepted")?;
+            ensure_true(&chassis, CENTRAL_READY, "cannot use its databases")?;
             ensure_ready(&rows)?;
             ensure_true(&chassis, GATEWAYS_READY, "has gateways that are not ready")?;
             ensure_tunnels(&chassis, &rows)?;
@@ -408,7 +409,7 @@ fn format_chassis(chassis: &OVNChassis) -> Vec<String> {
     if !foreign.is_empty() {
         let ports = printable(&format_name_list(&foreign));
         lines.push(format!(
-            "  Ports of other gateways carry no traffic: {ports}"
+            "  Ports of gateways outside this OVNChassis carry no traffic: {ports}"
         ));
     }
     lines

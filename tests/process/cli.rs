@@ -89,6 +89,18 @@ fn fetch_label(world: &World, node: &str, label: &str) -> Value {
 }
 
 #[test]
+fn status_fails_without_the_databases() {
+    let topology = Topology::default().without_northd();
+    let mut world = World::ready("no-central", topology, &["isolated-a"], &[]);
+    make_ready(&mut world, "isolated-a");
+
+    world.write_central_status(false);
+    world.wait_condition("CentralReady", "False", "CentralNotReady");
+    let expected = ["CentralNotReady", "cannot use its databases"];
+    assert_command(&world, "status", 1, &expected);
+}
+
+#[test]
 fn status_fails_without_a_controller() {
     let topology = Topology::default().without_northd();
     let mut world = World::ready("no-leader", topology, &["leaderless-a"], &[]);

@@ -234,9 +234,10 @@ fn chassis_that_needs_the_operator_says_so() {
         "helm upgrade ovn-chassis CHART --version ",
         "-n ovn-chassis-system",
         "operator.enabled=true",
-        "spec.externalPods",
+        "recreate it with spec.externalPods",
     ];
     world.wait_condition_message("SpecAccepted", "False", "OperatorDisabled", &fragments);
+    assert_command(&world, "status", 1, &fragments);
     assert_eq!(world.owner_label(NODE), None);
 }
 

@@ -41,11 +41,12 @@ impl Suspension {
             Self::OperatorDisabled => (
                 "OperatorDisabled",
                 format!(
-                    "this OVNChassis has no spec.externalPods, so it needs the operator to run its \
-                     daemons. To add the operator, run this with the chart that you installed as \
-                     CHART: helm upgrade ovn-chassis CHART --version {} -n {namespace} \
-                     --reset-then-reuse-values --set operator.enabled=true. Without Helm, add the \
-                     kustomize component manifests/operator",
+                    "this OVNChassis needs the operator to run its daemons. If your own DaemonSets \
+                     run them, recreate it with spec.externalPods instead. To add the operator, \
+                     run this with the chart that you installed as CHART: helm upgrade \
+                     ovn-chassis CHART --version {} -n {namespace} --reset-then-reuse-values \
+                     --set operator.enabled=true. Without Helm, add the kustomize component \
+                     manifests/operator",
                     env!("CARGO_PKG_VERSION")
                 ),
             ),
