@@ -1,4 +1,4 @@
-# A minimal OVNChassis. To add a node, label it:
+# A minimal OVNChassis for the operator (operator.enabled=true). To add a node, label it:
 #   kubectl label node NODE openstack.c5c3.io/chassis=true openstack.c5c3.io/gateway=true
 apiVersion: ovn.openstack.c5c3.io/v1alpha1
 kind: OVNChassis

@@ -28,7 +28,7 @@ spec:
       name: Role
       type: string
     - jsonPath: .status.lifecycle.remainingBindings
-      name: Bindings
+      name: Ports-Left
       type: integer
     - jsonPath: .status.conditions[?(@.type=="Applied")].status
       name: Applied

@@ -60,7 +60,7 @@ use crate::reason::Reason;
     printcolumn(name = "Phase", type_ = "string", json_path = ".status.lifecycle.phase"),
     printcolumn(name = "Role", type_ = "string", json_path = ".spec.role"),
     printcolumn(
-        name = "Bindings",
+        name = "Ports-Left",
         type_ = "integer",
         json_path = ".status.lifecycle.remainingBindings"
     ),

@@ -90,7 +90,9 @@ pub enum NotReady {
 pub enum SecretError {
     #[error("Secret {name} does not exist: create it with tls.crt, tls.key and ca.crt")]
     NotFound { name: String },
-    #[error("Secret {name} cannot be read: {cause}; grant the controller this permission")]
+    #[error(
+        "Secret {name} cannot be read: {cause}; check its name, or grant the controller this permission"
+    )]
     Unreadable { name: String, cause: String },
     #[error("Secret {name} exists and is not managed by ovn-chassis: rename or delete it")]
     Foreign { name: String },
