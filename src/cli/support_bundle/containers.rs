@@ -2,11 +2,11 @@
 
 use anyhow::{Context, Result, anyhow, bail};
 use futures::AsyncReadExt as _;
-use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
+use k8s_openapi::api::core::v1::Pod;
 use kube::api::{AttachParams, LogParams};
 use kube::{Api, Client, ResourceExt};
 use ovn_chassis_runtime::k8s::call;
-use ovn_chassis_runtime::k8s::pods::PodView;
+use ovn_chassis_runtime::k8s::pods::{PodView, all_container_statuses};
 use tokio::io::AsyncReadExt as _;
 
 use super::archive::{Entry, TRANSFER_TIMEOUT};
@@ -45,7 +45,7 @@ impl<'a> Log<'a> {
     /// Returns the logs that a pod has, according to its status.
     pub fn of_pod(pod: &'a Pod) -> Vec<Self> {
         let mut logs = Vec::new();
-        for status in container_statuses(pod) {
+        for status in all_container_statuses(pod) {
             for (state, is_previous) in [(&status.state, false), (&status.last_state, true)] {
                 if state
                     .iter()
@@ -124,15 +124,7 @@ fn choose_container<'a>(pods: &[&'a Pod]) -> Option<(&'a Pod, &'static str)> {
 }
 
 fn has_container(pod: &Pod, name: &str) -> bool {
-    container_statuses(pod).any(|status| status.name == name)
-}
-
-/// Includes those of the init containers, and therefore of the sidecars.
-fn container_statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
-    pod.status.iter().flat_map(|status| {
-        let init_containers = status.init_container_statuses.iter().flatten();
-        init_containers.chain(status.container_statuses.iter().flatten())
-    })
+    all_container_statuses(pod).any(|status| status.name == name)
 }
 
 async fn run_state_script(client: &Client, pods: &[&Pod], output: &mut Vec<u8>) -> Result<()> {

@@ -202,6 +202,14 @@ fn container_statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
         .flat_map(|status| status.container_statuses.iter().flatten())
 }
 
+/// Includes those of the init containers, and therefore of the sidecars.
+pub fn all_container_statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
+    pod.status
+        .iter()
+        .flat_map(|status| status.init_container_statuses.iter().flatten())
+        .chain(container_statuses(pod))
+}
+
 fn is_running(container: &ContainerStatus) -> bool {
     container
         .state
@@ -356,12 +364,7 @@ pub fn start_failure(pod: &Pod) -> Option<String> {
         let reason = scheduled.reason.as_deref().unwrap_or("Unschedulable");
         return Some(format!("{reason}: {}", scheduled.message.as_ref()?));
     }
-    status
-        .init_container_statuses
-        .iter()
-        .chain(&status.container_statuses)
-        .flatten()
-        .find_map(container_failure)
+    all_container_statuses(pod).find_map(container_failure)
 }
 
 fn container_failure(container: &ContainerStatus) -> Option<String> {
