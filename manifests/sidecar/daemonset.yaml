@@ -1,5 +1,5 @@
 # A chassis DaemonSet of your own, with what ovn-chassis adds: the agent as a sidecar, the preStop
-# hooks, and `hook start` in front of two commands. docs/sidecar.md explains them.
+# hooks, and `hook start` in front of each command. docs/sidecar.md explains them.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -48,7 +48,8 @@ spec:
       - name: ovsdb-server
         # Any image with Open vSwitch and OVN.
         image: &image registry.example/ovn-chassis:0.1.0
-        command:
+        command: [/opt/ovn-chassis/ovn-chassis, hook, start, --external, ovsdb-server, --]
+        args:
         - sh
         - -ec
         - |

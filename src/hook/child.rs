@@ -1,5 +1,5 @@
-//! The duties of PID 1 while its child runs: reaping orphans, and carrying out the warm restart of a
-//! new `ovs-vswitchd`.
+//! The duties of PID 1: reaping orphans, carrying out the warm restart of a new `ovs-vswitchd`, and
+//! keeping the container running until the kubelet stops it.
 
 use std::os::unix::process::ExitStatusExt;
 use std::pin::pin;
@@ -11,10 +11,12 @@ use futures::StreamExt;
 use nix::errno::Errno;
 use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid, waitpid};
 use nix::unistd::Pid;
+use ovn_chassis_runtime::ops::Shutdown;
 use ovn_chassis_runtime::ops::one_thread::sleep_until;
 use signal_hook::consts::SIGCHLD;
 use signal_hook_tokio::Signals;
 use tokio::process::Child;
+use tokio::time::timeout;
 
 use crate::host::node::LocalNode;
 use crate::host::tunnels::TunnelOverrides;
@@ -22,6 +24,8 @@ use crate::host::tunnels::TunnelOverrides;
 /// How long a daemon may take to stop after SIGTERM. It is short, because the kubelet stops the
 /// agent only after this container, and within the same grace period.
 pub const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long to wait for the kubelet's SIGTERM, which follows the preStop hook.
+const SIGTERM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Waits for `child`, and reaps orphans meanwhile. Returns `None` if `interrupt` completes first.
 /// That future must not run child processes, because they would be reaped as orphans.
@@ -60,6 +64,16 @@ pub async fn wait_for_child(
             }
         }
     }
+}
+
+/// Keeps the container running after its preStop hook, until SIGTERM has arrived.
+///
+/// Before version 2.2, containerd can fail `StopContainer` with `ttrpc: closed` if the container
+/// exits by itself during that call. The kubelet then takes the container for running, and does not
+/// stop the pod's sidecars before the grace period has ended.
+pub async fn wait_for_sigterm(shutdown: &Shutdown) {
+    tracing::debug!("waiting for SIGTERM");
+    let _ = timeout(SIGTERM_TIMEOUT, shutdown.requested()).await;
 }
 
 /// Returns `None` once the child has been reaped.

@@ -10,5 +10,6 @@ pub(crate) mod child;
 pub(crate) mod exit;
 pub(crate) mod gateway;
 pub mod install;
+mod marker;
 pub(crate) mod pre_stop;
 pub(crate) mod start;

@@ -12,11 +12,12 @@ use tokio::time::{sleep, timeout};
 
 use super::exit::{CONNECT_RETRY_INTERVAL, EXIT_CALL_TIMEOUT, exit_arguments, save_switch_state};
 use super::gateway::{self, HOOK_START_TIMEOUT};
+use super::marker;
 use crate::host::changes::Changes;
 use crate::host::daemon::Daemon;
 use crate::host::node::LocalNode;
 use crate::host::processes::{find_lock_owner, find_running};
-use crate::host::state_dir::poll;
+use crate::host::state_dir::{LOCK_POLL_INTERVAL, poll};
 use crate::ovs::appctl;
 use crate::ovs::rundir::RunDirs;
 
@@ -53,6 +54,20 @@ impl Process {
         matches!(owner, Ok(Some(owner)) if owner.pid == Some(self.pid))
     }
 
+    async fn wait_for_exit(&self) {
+        while self.is_running() {
+            sleep(LOCK_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Runs `work`, but cancels it once the daemon is gone.
+    pub(super) async fn while_running(&self, work: impl Future<Output = ()>) {
+        tokio::select! {
+            () = work => {}
+            () = self.wait_for_exit() => {}
+        }
+    }
+
     /// Sends `exit` until the daemon is gone. The caller limits the time.
     pub(super) async fn stop(&self) {
         let arguments = exit_arguments(self.daemon);
@@ -70,8 +85,9 @@ impl Process {
         let _ = kill(Pid::from_raw(self.pid), Signal::SIGKILL);
     }
 
-    /// Arranges for `exit` to be sent as soon as this hook has ended. The daemon's exit usually
-    /// ends the container. That would kill a running hook, which the kubelet reports as a failure.
+    /// Arranges for `exit` to be sent as soon as this hook has ended. Without `hook start`, the
+    /// daemon's exit usually ends the container. That would kill a running hook, which the kubelet
+    /// reports as a failure.
     async fn stop_after_hook(&self) {
         let arguments = exit_arguments(self.daemon);
         while self.is_running() {
@@ -105,12 +121,13 @@ pub async fn run(
         tracing::info!("{daemon}: not running in this container; nothing to stop");
         return Ok(());
     };
+    marker::create(&process.dirs, daemon);
 
     match daemon {
-        Daemon::OvsVswitchd => prepare_switch(node, move_timeout, stop_timeout).await,
-        Daemon::OvsdbServer => prepare_database(node).await,
+        Daemon::OvsVswitchd => prepare_switch(node, &process, move_timeout, stop_timeout).await,
+        Daemon::OvsdbServer => process.while_running(prepare_database(node)).await,
         Daemon::OvnController if gateway::may_host_ports(node) => {
-            gateway::wait_for_switch(node).await;
+            process.while_running(gateway::wait_for_switch(node)).await;
         }
         Daemon::OvnController => {}
     }
@@ -127,9 +144,18 @@ pub async fn run(
         .with_context(|| format!("cannot connect to {daemon}: start it without --unixctl"))
 }
 
-async fn prepare_switch(node: &LocalNode, move_timeout: Duration, stop_timeout: Duration) {
+async fn prepare_switch(
+    node: &LocalNode,
+    process: &Process,
+    move_timeout: Duration,
+    stop_timeout: Duration,
+) {
     let daemon = Daemon::OvsVswitchd;
     // A kubelet that restarts runs the hook again, beside the first one.
+    let is_second_hook = node.state_dir.is_hook_running(daemon).unwrap_or(false);
+    if is_second_hook {
+        tracing::info!("{daemon}: another preStop hook is running; waiting for it");
+    }
     let lock = poll(|| node.state_dir.try_lock_hook(daemon));
     let _hook_lock = match timeout(move_timeout + stop_timeout, lock).await {
         Ok(Ok(lock)) => lock,
@@ -139,6 +165,12 @@ async fn prepare_switch(node: &LocalNode, move_timeout: Duration, stop_timeout: 
         }
         Err(_) => return,
     };
+
+    // The first hook has sent `exit`, unless it was killed.
+    let exit = timeout(EXIT_CALL_TIMEOUT, process.wait_for_exit());
+    if is_second_hook && exit.await.is_ok() {
+        return;
+    }
 
     let _request = gateway::move_ports(node, move_timeout).await;
     if let Err(error) = save_switch_state(node, stop_timeout).await {

@@ -17,7 +17,8 @@ use ovn_chassis_runtime::ops::Shutdown;
 use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
 
-use super::child::{STOP_TIMEOUT, exit_code, pid_of, wait_for_child};
+use super::child::{STOP_TIMEOUT, exit_code, pid_of, wait_for_child, wait_for_sigterm};
+use super::marker;
 use super::pre_stop::{Process, prepare_database};
 use crate::host::daemon::Daemon;
 use crate::host::node::LocalNode;
@@ -37,6 +38,8 @@ pub async fn run(
     command: &[OsString],
     shutdown: &Shutdown,
 ) -> anyhow::Result<ExitCode> {
+    marker::remove(&node.dirs, daemon);
+
     let mut daemon_lock = None;
     let mut child = None;
     let started = tokio::select! {
@@ -58,12 +61,23 @@ pub async fn run(
         abandon_warm_restart(node).await;
     }
 
-    match (result?, child) {
-        (Some(status), _) if !status.success() => return Ok(exit_code(status)),
-        (None, Some(child)) => stop_command(child).await,
-        _ => {}
+    let Some(status) = result? else {
+        if let Some(child) = child {
+            stop_command(child).await;
+        }
+        return Ok(ExitCode::SUCCESS);
+    };
+
+    // Without a preStop hook, the command has failed, and the kubelet should restart it at once.
+    drop(daemon_lock);
+    if marker::exists(&node.dirs, daemon) {
+        wait_for_sigterm(shutdown).await;
     }
-    Ok(ExitCode::SUCCESS)
+
+    if status.success() {
+        return Ok(ExitCode::SUCCESS);
+    }
+    Ok(exit_code(status))
 }
 
 /// Begins the warm restart, and starts the command. The caller keeps `daemon_lock` and `child`, so
@@ -164,7 +178,8 @@ async fn stop_daemon(node: &LocalNode, daemon: Daemon) {
         return;
     };
     if daemon == Daemon::OvsdbServer {
-        prepare_database(node).await;
+        // The preStop hook may have sent `exit` just before the signal.
+        process.while_running(prepare_database(node)).await;
     }
     if timeout(STOP_TIMEOUT, process.stop()).await.is_err() {
         tracing::error!("{daemon}: does not exit; sending SIGKILL");

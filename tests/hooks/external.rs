@@ -1,5 +1,6 @@
 //! The hooks with `--external`, around commands of the user's own. No agent runs.
 
+use std::fs::File;
 use std::process::Command;
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ const SWITCH: &str = "ovs-vswitchd --pidfile --enable-dummy=system --disable-sys
 /// Longer than the timeout of any single query.
 const BUSY_PERIOD: Duration = Duration::from_secs(4);
 const IS_SET: &str = "\"true\"";
+const WAITS_FOR_SIGTERM: &str = "waiting for SIGTERM";
 
 /// Starts `ovsdb-server` as PID 1, with the database of a node that has run before.
 fn start_database(node: &Node) -> Container {
@@ -26,6 +28,21 @@ fn start_database(node: &Node) -> Container {
     node.configure("unix:/nonexistent");
     node.vsctl("--no-wait add-br br-int -- add-br br-ex");
     database
+}
+
+fn start_database_behind_hook(node: &Node) -> Container {
+    let script = format!("ovsdb-tool create $OVS_DBDIR/conf.db; exec {DATABASE}");
+    let database = node.pod("theirs").start_external(OVSDB, &script, &[]);
+    node.configure("unix:/nonexistent");
+    node.vsctl("--no-wait add-br br-int");
+    database
+}
+
+/// Acts as a preStop hook of `ovs-vswitchd` that runs until the result is dropped.
+fn lock_hook_of_switch(node: &Node) -> File {
+    let file = File::create(node.path("run/ovs-vswitchd.stopping")).unwrap();
+    file.lock().unwrap();
+    file
 }
 
 fn start_switch(node: &Node, script: &str, timers: &[Timer]) -> Container {
@@ -100,7 +117,7 @@ fn busy_switch_keeps_its_rules_and_tunnels() {
     std::thread::sleep(BUSY_PERIOD);
     old.signal_pid(pid, Signal::SIGCONT);
     assert_eq!(hook.exit_code(), 0);
-    assert_eq!(old.exit_code(), 0);
+    assert_eq!(old.terminate(), 0);
 
     let new = start_switch(&node, "exec SWITCH", &[]);
     new.wait_for_log("bridge br-ex: restored");
@@ -138,7 +155,7 @@ fn stops_a_daemon_in_another_cgroup() {
     std::fs::write(cgroup.path().join("cgroup.procs"), pid.to_string()).unwrap();
 
     pre_stop(&node, VSWITCHD);
-    assert_eq!(container.exit_code(), 0);
+    assert_eq!(container.terminate(), 0);
     std::fs::remove_dir(cgroup.path()).unwrap();
 }
 
@@ -151,8 +168,8 @@ fn flag_is_removed_from_a_database_that_exits_with_the_switch() {
     assert_eq!(flag(&node), IS_SET);
 
     pre_stop(&node, VSWITCHD);
-    assert_eq!(container.exit_code(), 0);
     wait_until("the database has exited", || !database.is_running());
+    assert_eq!(container.terminate(), 0);
     let _database = node.pod("next").run_as_pid_1(DATABASE);
     node.configure("unix:/nonexistent");
     assert_eq!(flag(&node), "");
@@ -252,6 +269,101 @@ fn script_gets_sigterm_only_after_the_daemon_has_exited() {
 
     assert_eq!(container.terminate(), 0);
     container.assert_logged("too late");
+}
+
+/// containerd can fail to stop a container that exits by itself at the same time.
+#[rstest]
+#[case::exec("exec SWITCH", 0)]
+#[case::script_fails("SWITCH; exit 3", 3)]
+fn container_runs_until_sigterm(#[case] script: &str, #[case] exit_code: i32) {
+    let node = Node::new();
+    let _database = start_database(&node);
+    let mut container = start_switch(&node, script, &[]);
+
+    pre_stop(&node, VSWITCHD);
+    wait_until("the command has exited", || {
+        !container.is_running() || container.log().contains(WAITS_FOR_SIGTERM)
+    });
+
+    assert!(container.is_running());
+    assert_eq!(flag(&node), "");
+    assert_eq!(container.terminate(), exit_code);
+    container.assert_logged("received SIGTERM");
+}
+
+#[test]
+fn only_the_hook_of_this_container_delays_its_exit() {
+    let node = Node::new();
+    let _database = start_database(&node);
+    let mut old = start_switch(&node, "exec SWITCH", &[]);
+    pre_stop(&node, VSWITCHD);
+    assert_eq!(old.terminate(), 0);
+
+    let script = "trap 'rm $OVS_RUNDIR/ovs-vswitchd.pid' EXIT; SWITCH";
+    let mut new = start_switch(&node, script, &[]);
+    kill_process(node.pid(VSWITCHD));
+
+    assert_eq!(new.exit_code(), 137);
+    assert!(!new.log().contains(WAITS_FOR_SIGTERM));
+}
+
+#[test]
+fn hook_ends_if_its_daemon_crashes() {
+    let node = Node::new();
+    let database = start_database_behind_hook(&node);
+    let _switch = start_switch(&node, "exec SWITCH", &[]);
+    let _switch_hook = lock_hook_of_switch(&node);
+    let mut hook = spawn_pre_stop(&node, OVSDB);
+    hook.wait_for_log("waiting for the hook of ovs-vswitchd");
+
+    kill_process(node.pid(OVSDB));
+
+    assert_eq!(hook.exit_code(), 0);
+    database.wait_for_log(WAITS_FOR_SIGTERM);
+}
+
+/// A kubelet that restarts runs the hook again.
+#[test]
+fn second_hook_leaves_the_stop_to_the_first() {
+    let node = Node::new();
+    let _database = start_database(&node);
+    let _switch = start_switch(&node, "exec SWITCH", &[]);
+    let first_hook = lock_hook_of_switch(&node);
+    let mut second_hook = spawn_pre_stop(&node, VSWITCHD);
+    second_hook.wait_for_log("another preStop hook is running");
+
+    appctl(&node, &["exit"]);
+    drop(first_hook);
+
+    assert_eq!(second_hook.exit_code(), 0);
+    assert!(!second_hook.log().contains("may have stayed"));
+}
+
+/// A shell that runs `hook start` without `exec` does not pass the signal on.
+#[test]
+fn container_exits_if_sigterm_does_not_arrive() {
+    let node = Node::new();
+    let mut container = start_database_behind_hook(&node);
+
+    pre_stop(&node, OVSDB);
+
+    assert_eq!(container.exit_code(), 0);
+    container.assert_logged(WAITS_FOR_SIGTERM);
+}
+
+/// SIGTERM can overtake the hook's `exit`. A database that is gone has no reason to wait.
+#[test]
+fn container_of_the_database_exits_with_its_daemon() {
+    let node = Node::new();
+    let mut database = start_database_behind_hook(&node);
+    let _switch = start_switch(&node, "exec SWITCH", &[]);
+    let _switch_hook = lock_hook_of_switch(&node);
+
+    database.signal(Signal::SIGTERM);
+    database.wait_for_log("waiting for the hook of ovs-vswitchd");
+    appctl(&node, &["-t", OVSDB, "exit"]);
+
+    assert_eq!(database.exit_code(), 0);
 }
 
 #[test]

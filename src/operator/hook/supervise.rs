@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use super::pod::Pod;
 use super::reconnect::suspend_during_restarts;
 use super::stop::{release_if_last, stop_daemon};
-use crate::hook::child::{STOP_TIMEOUT, pid_of, reap_orphans, wait_for_child};
+use crate::hook::child::{STOP_TIMEOUT, pid_of, reap_orphans, wait_for_child, wait_for_sigterm};
 use crate::hook::gateway::HOOK_START_TIMEOUT;
 use crate::host::changes::Changes;
 use crate::host::daemon::Daemon;
@@ -21,8 +21,6 @@ use crate::host::state_dir::LOCK_POLL_INTERVAL;
 
 /// How long to wait for a running preStop hook, whose own timeout is shorter.
 const HOOK_EXIT_TIMEOUT: Duration = Duration::from_secs(45);
-/// How long to wait for the kubelet's SIGTERM after the preStop hook has exited.
-const SIGTERM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a daemon exited.
 pub(super) enum Exit {
@@ -119,8 +117,7 @@ pub(super) async fn linger(pod: &Pod, daemon: Daemon, shutdown: &Shutdown) -> an
         sleep(LOCK_POLL_INTERVAL).await;
     }
 
-    // The kubelet sends SIGTERM right after the hook. One that arrived earlier also counts.
-    let _ = timeout(SIGTERM_TIMEOUT, shutdown.requested()).await;
+    wait_for_sigterm(shutdown).await;
     Ok(())
 }
 
