@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 pub use self::pool::PooledControlPlane;
 use crate::daemon::{CommandError, Daemon, DaemonCommand, run};
-use crate::kube_api::{CRD, JSON, KubeApi, NAMESPACE, SECRET};
+use crate::kube_api::{CONFIG_MAP, CRD, JSON, KubeApi, NAMESPACE};
 use crate::pki::{self, CertificateAuthority};
 use crate::{binaries, poll_until, repository_root, runtime, scratch};
 
@@ -193,23 +193,17 @@ impl ControlPlane {
     /// Waits until the admission policies are enforced.
     ///
     /// The API server loads them asynchronously, but in the order in which they were written. It is
-    /// therefore enough to probe the last one, which restricts the Secrets of the controller.
+    /// therefore enough to add one more, and to wait until that rejects a request.
     fn wait_for_policies(&self) {
-        let kubeconfig = self.dir.join("policy-probe.kubeconfig");
-        self.kubeconfig_as(
-            &kubeconfig,
-            "system:serviceaccount:ovn-chassis-system:ovn-chassis-controller",
-            &["system:masters"],
-        );
-        let controller = KubeApi::from_kubeconfig(&kubeconfig);
+        self.apply_file(&repository_root().join("tests/support/policy-probe.yaml"));
 
-        let path = format!("{}?dryRun=All", SECRET.path("ovn-chassis-system", ""));
-        let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "probe"}});
+        let path = format!("{}?dryRun=All", CONFIG_MAP.path("ovn-chassis-system", ""));
+        let probe = json!({"metadata": {"name": "policy-probe"}});
         poll_until(
             "the admission policies to be enforced",
             STARTUP_TIMEOUT,
-            || match controller.request("POST", &path, JSON, Some(&secret)) {
-                Err(error) if error.message.contains("ovn-chassis-secrets") => Ok(()),
+            || match self.admin.request("POST", &path, JSON, Some(&probe)) {
+                Err(error) if error.message.contains("the policies are enforced") => Ok(()),
                 other => Err(format!("{other:?}")),
             },
         );
