@@ -21,17 +21,20 @@ const BUSY_PERIOD: Duration = Duration::from_secs(4);
 const IS_SET: &str = "\"true\"";
 const WAITS_FOR_SIGTERM: &str = "waiting for SIGTERM";
 
+fn database_script() -> String {
+    format!("ovsdb-tool create $OVS_DBDIR/conf.db; exec {DATABASE}")
+}
+
 /// Starts `ovsdb-server` as PID 1, with the database of a node that has run before.
 fn start_database(node: &Node) -> Container {
-    let script = format!("ovsdb-tool create $OVS_DBDIR/conf.db; exec {DATABASE}");
-    let database = node.pod("theirs").run_as_pid_1(&script);
+    let database = node.pod("theirs").run_as_pid_1(&database_script());
     node.configure("unix:/nonexistent");
     node.vsctl("--no-wait add-br br-int -- add-br br-ex");
     database
 }
 
 fn start_database_behind_hook(node: &Node) -> Container {
-    let script = format!("ovsdb-tool create $OVS_DBDIR/conf.db; exec {DATABASE}");
+    let script = database_script();
     let database = node.pod("theirs").start_external(OVSDB, &script, &[]);
     node.configure("unix:/nonexistent");
     node.vsctl("--no-wait add-br br-int");
@@ -61,6 +64,11 @@ fn spawn_pre_stop(node: &Node, daemon: &str) -> Container {
 fn pre_stop(node: &Node, daemon: &str) {
     let mut hook = spawn_pre_stop(node, daemon);
     assert_eq!(hook.exit_code(), 0, "{}", hook.log());
+    wait_for_exit(node, daemon);
+}
+
+#[track_caller]
+fn wait_for_exit(node: &Node, daemon: &str) {
     wait_until("the daemon has exited", || !node.pid_file(daemon).exists());
 }
 
@@ -117,6 +125,7 @@ fn busy_switch_keeps_its_rules_and_tunnels() {
     std::thread::sleep(BUSY_PERIOD);
     old.signal_pid(pid, Signal::SIGCONT);
     assert_eq!(hook.exit_code(), 0);
+    wait_for_exit(&node, VSWITCHD);
     assert_eq!(old.terminate(), 0);
 
     let new = start_switch(&node, "exec SWITCH", &[]);
