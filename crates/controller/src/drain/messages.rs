@@ -10,6 +10,7 @@ use super::observation::ObservedNode;
 use super::phase::GatewayRows;
 use super::row_backoff::RowBackoff;
 use super::state::NodeState;
+use crate::gateway::checks::networks::describe_unmapped;
 use crate::gateway::moves::preconditions::BatchReadiness;
 use crate::gateway::parking::hold_down_time;
 use crate::gateway::plan::successors::{MovePlan, format_waiting};
@@ -212,9 +213,17 @@ fn explain_move(
         .with_ports(plan.bound.clone())
 }
 
+/// Describes why a gateway does not forward.
+pub fn describe_outage(observed: &ObservedNode) -> String {
+    match observed.placement.unmapped_networks.as_slice() {
+        [] => observed.health.problem().unwrap_or_default().to_owned(),
+        networks => describe_unmapped(networks),
+    }
+}
+
 /// Explains the failure for which a gateway is parked, and which ports are still on it.
 fn explain_failover(observed: &ObservedNode, state: &NodeState) -> PhaseExplanation {
-    let cause = observed.health.problem().unwrap_or_default();
+    let cause = describe_outage(observed);
     let summary = format!("its ports return once it has recovered: {cause}");
 
     let mut ports = Vec::new();

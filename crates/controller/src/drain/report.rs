@@ -125,7 +125,7 @@ pub fn placement_events(observed: &ObservedNode) -> Vec<Event> {
     let mut events = Vec::new();
 
     if new.is_failing() && !old.is_failing() {
-        let cause = observed.health.problem().unwrap_or_default();
+        let cause = messages::describe_outage(observed);
         let note = format!("parking node {name}, which has stopped forwarding: {cause}");
         events.push(warning(Reason::GatewayFailed.as_str(), &note));
     }

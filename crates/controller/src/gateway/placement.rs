@@ -34,6 +34,8 @@ pub struct Placement {
     pub status: PlacementStatus,
     /// The node must give up its ports at once.
     pub has_outage: bool,
+    /// The physical networks of those ports that it does not map.
+    pub unmapped_networks: Vec<String>,
     pub port_move: Decision,
     /// The chassis whose agents have to be sent a sync request, each with whether its
     /// ovn-controller has to recompute its flows first.
@@ -108,10 +110,12 @@ pub fn decide(
     };
     status.stop_response = stop::respond(node, &current);
 
+    let unmapped = source.outage.iter().flat_map(|outage| &outage.unmapped);
     let withdrawal = || Vec::from_iter(transfers::plan_withdrawal(cloud, chassis_node));
     Placement {
         status,
         has_outage: findings.has_outage,
+        unmapped_networks: unmapped.cloned().collect(),
         sync_requests: list_sync_requests(needs_request, &port_move),
         assignments: port_move.transfers.clone().unwrap_or_else(withdrawal),
         port_move,

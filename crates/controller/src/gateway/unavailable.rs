@@ -1,7 +1,7 @@
 //! Finds the gateway ports that carry no traffic: those that are bound nowhere, or to a node that
-//! does not forward. Pure.
+//! does not forward or does not map their network. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use ovn_chassis_api::ids::SystemId;
@@ -77,7 +77,9 @@ fn find_ports(
     for (id, node) in nodes {
         let health = &node.health;
         let lost = networks::find_possibly_lost(cloud, node);
-        if !health.forwards.is_no() && lost.is_empty() {
+        let unmapped = networks::find_unmapped(cloud, node, id);
+        let unmapped = BTreeSet::from_iter(unmapped.iter().map(|port| &port.name));
+        if !health.forwards.is_no() && lost.is_empty() && unmapped.is_empty() {
             continue;
         }
         let bound = cloud.southbound(|index| index.ports_on(id))?;
@@ -86,7 +88,10 @@ fn find_ports(
 
         for port in view.ports.iter().filter(|port| bound.contains(&port.name)) {
             let network = networks.get(port, &lost);
-            if health.forwards.is_no() || is_cut_off(network, &lost) {
+            if health.forwards.is_no()
+                || is_cut_off(network, &lost)
+                || unmapped.contains(&port.name)
+            {
                 ports.push(UnavailablePort {
                     name: port.name.clone(),
                     node: Some(node.name().to_owned()),

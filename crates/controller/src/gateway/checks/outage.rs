@@ -18,8 +18,11 @@ pub struct Outage {
     /// It cuts off all ports, not only those on `networks` and the `displaced` ones.
     pub is_total: bool,
     pub networks: BTreeSet<String>,
-    /// The `networks` whose uplink has failed. On the others, only a probe has.
+    /// The `networks` whose uplink has failed.
     pub uplinks: BTreeSet<String>,
+    /// The `networks` that the chassis does not map. On those in neither set, only a probe has
+    /// failed.
+    pub unmapped: BTreeSet<String>,
     /// The node itself reports that it does not forward. Only then may its ports go to a successor
     /// that is restarting, or whose health is unknown.
     pub is_certain: bool,
@@ -30,7 +33,10 @@ pub struct Outage {
 impl Outage {
     /// Whether more than a failed probe shows that the port is cut off.
     pub fn affects_without_probes(&self, port: &str, network: Option<&String>) -> bool {
-        self.is_total || self.displaced.contains_key(port) || is_cut_off(network, &self.uplinks)
+        self.is_total
+            || self.displaced.contains_key(port)
+            || is_cut_off(network, &self.uplinks)
+            || is_cut_off(network, &self.unmapped)
     }
 }
 
@@ -42,7 +48,8 @@ pub fn is_cut_off(network: Option<&String>, failed: &BTreeSet<String>) -> bool {
 
 /// Returns the failure for which a node must give up its ports at once, if any.
 ///
-/// `lost_networks` is the result of [`super::networks::find_lost`].
+/// `lost_networks` is the result of [`super::networks::find_lost`]. `unmapped` has the networks of
+/// its ports that only other gateways map.
 ///
 /// `find_displaced` returns the ports that the node lacks although it has the highest priority.
 /// They count only if the node's own health is also bad or unknown, so another chassis cannot get
@@ -50,6 +57,7 @@ pub fn is_cut_off(network: Option<&String>, failed: &BTreeSet<String>) -> bool {
 pub fn find_outage(
     node: &AssessedNode,
     lost_networks: Option<BTreeSet<String>>,
+    unmapped: BTreeSet<String>,
     find_displaced: impl FnOnce() -> Hosts,
 ) -> Option<Outage> {
     let health = &node.health;
@@ -59,13 +67,14 @@ pub fn find_outage(
 
     // While it is unknown which networks the ports use, a failed network does not start a failover,
     // and a node that has already failed over stays parked.
-    let networks = match lost_networks {
+    let mut networks = match lost_networks {
         Some(networks) => networks,
         None if node.chassis_node.lifecycle().placement.is_failing() => {
             health.failed_networks.clone()
         }
         None => BTreeSet::new(),
     };
+    networks.extend(unmapped.iter().cloned());
 
     let may_have_lost_bfd = !health.forwards.is_yes() || health.ovs != DaemonState::Ready;
     let may_not_claim = !health.forwards.is_yes() || health.lasting_cause().is_some();
@@ -90,6 +99,7 @@ pub fn find_outage(
         is_total,
         networks,
         uplinks,
+        unmapped,
         is_certain: health.forwards.is_no() || (has_lost_network && displaced.is_empty()),
         displaced,
     })

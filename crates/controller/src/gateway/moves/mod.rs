@@ -22,6 +22,7 @@ pub mod claims;
 pub mod decision;
 pub mod ports;
 pub mod preconditions;
+mod recipients;
 pub mod release;
 pub mod transaction;
 pub mod transfers;
@@ -38,6 +39,7 @@ use self::claims::{Bindings, CLAIM_TIMEOUT};
 use self::decision::Decision;
 use self::ports::{Leaving, PortStatus, PortTracker};
 use self::preconditions::{BatchReadiness, Preconditions};
+use self::recipients::Recipients;
 use self::release::Release;
 use self::transaction::{Direction, Transaction};
 use self::transfers::{Transfers, Wait};
@@ -160,7 +162,9 @@ impl Move {
                 self.ports.update_move(leaving, &bindings, now)
             }
             Direction::Back => {
-                let plan = plan::read_return_plan(cloud, id)?;
+                let mut plan = plan::read_return_plan(cloud, id)?;
+                let recipients = Recipients::read(cloud, id).ok_or(PlanError::NetworksPending)?;
+                recipients.defer_unmapped(&mut plan.restoration);
                 self.ports.update_return(&plan, &bindings, now)
             }
         };
@@ -215,9 +219,13 @@ impl Move {
             return;
         };
 
-        decision.readiness =
-            self.preconditions
-                .check(input.cloud, input.node, batch, input.now.monotonic);
+        decision.readiness = self.preconditions.check(
+            input.cloud,
+            input.node,
+            input.id,
+            batch,
+            input.now.monotonic,
+        );
         decision.state = Some(MoveState::Running);
         match &decision.readiness {
             BatchReadiness::Ready => {}

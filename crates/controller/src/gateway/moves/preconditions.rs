@@ -15,7 +15,6 @@
 //!    per move.
 
 use std::collections::BTreeSet;
-use std::iter::once;
 use std::time::{Duration, Instant};
 
 use ovn_chassis_api::ids::SystemId;
@@ -23,8 +22,8 @@ use ovn_chassis_api::lists::{MAX_QUOTE_BYTES, format_name_list, truncate_text};
 use ovn_chassis_api::names::{PARK_ANNOTATION, PARK_FORCED};
 use ovn_chassis_api::{MoveState, NodePhase, ParkingCause};
 
+use super::recipients::{Recipients, describe_unhealthy, read_destination};
 use super::transaction::{Direction, Transaction};
-use crate::gateway::checks::networks;
 use crate::gateway::cloud::{AssessedNode, Cloud};
 use crate::gateway::sync_request::SyncRequest;
 use crate::gateway::wait::TotalWait;
@@ -131,6 +130,7 @@ impl Preconditions {
         &mut self,
         cloud: &impl Cloud,
         node: &AssessedNode,
+        id: &SystemId,
         batch: &Transaction,
         now: Instant,
     ) -> BatchReadiness {
@@ -138,7 +138,7 @@ impl Preconditions {
         self.ignored_nodes.clone_from(&activity.failed);
 
         let hosts = BTreeSet::from_iter(batch.read_hosts(cloud).into_values().flatten());
-        if let Some(obstacle) = find_obstacle(cloud, &activity, node, batch, &hosts) {
+        if let Some(obstacle) = find_obstacle(cloud, &activity, node, id, batch, &hosts) {
             self.interrupt();
             return BatchReadiness::Blocked(obstacle);
         }
@@ -214,6 +214,7 @@ fn find_obstacle(
     cloud: &impl Cloud,
     activity: &ClusterActivity,
     node: &AssessedNode,
+    id: &SystemId,
     batch: &Transaction,
     hosts: &BTreeSet<SystemId>,
 ) -> Option<String> {
@@ -224,28 +225,15 @@ fn find_obstacle(
         return activity.find_obstacle(node).filter(|_| !ignores_health);
     }
 
-    let destinations = read_destinations(cloud, batch).into_iter();
-    let destinations = Vec::from_iter(destinations.filter_map(|id| cloud.node(id)));
-    let mut recipients = once(node).chain(&destinations);
-    if let Some(problem) = recipients.find_map(|node| describe_ineligible(cloud, node)) {
-        return Some(problem);
+    let recipients = Recipients::read(cloud, id)?;
+    let mut steps = batch.steps.iter();
+    let problem = steps.find_map(|step| recipients.describe_ineligible(step));
+    if let Some(problem) = problem.or_else(|| describe_unhealthy(node)) {
+        return Some(truncate_text(&problem, MAX_QUOTE_BYTES));
     }
     let mut hosts = hosts.iter().filter_map(|id| cloud.node(id));
     let obstacle = hosts.find_map(|host| activity.find_obstacle(&host));
     obstacle.or_else(|| activity.describe_pause())
-}
-
-/// Describes why a node must not get ports in a return. A restart is awaited instead.
-fn describe_ineligible(cloud: &impl Cloud, node: &AssessedNode) -> Option<String> {
-    let health = &node.health;
-    // `onFailure: Ignore` lets the ports return if a working uplink is wrongly reported as failed.
-    let has_uplinks =
-        !node.chassis.fails_over() || networks::find_possibly_lost(cloud, node).is_empty();
-    if (health.works() && has_uplinks) || health.is_restarting || health.is_new {
-        return None;
-    }
-    let problem = node.format_cause(health.problem()?);
-    Some(truncate_text(&problem, MAX_QUOTE_BYTES))
 }
 
 fn is_forced(node: &AssessedNode) -> bool {
@@ -254,16 +242,9 @@ fn is_forced(node: &AssessedNode) -> bool {
     annotations.is_some_and(|all| all.get(PARK_ANNOTATION).is_some_and(|v| v == PARK_FORCED))
 }
 
-/// Returns the chassis that the ports of a batch go to. In a return that can be a third gateway,
-/// which their host was raised to outrank.
 fn read_destinations<'a>(cloud: &impl Cloud, batch: &'a Transaction) -> BTreeSet<&'a SystemId> {
-    let destinations = cloud.southbound(|index| {
-        let best_rows = batch.steps.iter().filter_map(|step| {
-            let rows = step.changes.iter().map(|change| &change.new);
-            let registered = rows.filter(|row| index.registered(&row.chassis).is_some());
-            registered.max_by_key(|row| row.priority)
-        });
-        best_rows.map(|row| &row.chassis).collect()
-    });
-    destinations.unwrap_or_default()
+    let steps = batch.steps.iter();
+    steps
+        .filter_map(|step| read_destination(cloud, step))
+        .collect()
 }

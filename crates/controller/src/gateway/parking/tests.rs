@@ -41,7 +41,7 @@ impl Gateway {
         self.now += seconds;
         let node = self.assess(conditions);
         let findings = Findings {
-            has_outage: find_outage(&node, None, Hosts::new).is_some(),
+            has_outage: find_outage(&node, None, [].into(), Hosts::new).is_some(),
             has_failed_return: false,
         };
         (self.stored.parking, self.stored.hold_down) = decide(&node, findings, time(self.now));
@@ -109,7 +109,7 @@ fn displaced_ports_need_evidence_from_the_node(
 ) {
     let node = Gateway::default().assess(conditions);
     let displaced = has_moved.then(|| ("lrp".to_owned(), Some("other".into())));
-    let outage = find_outage(&node, None, || displaced.into_iter().collect());
+    let outage = find_outage(&node, None, [].into(), || displaced.into_iter().collect());
     assert_eq!(outage.is_some(), expected);
 }
 
@@ -122,6 +122,6 @@ fn unclaimed_ports_need_evidence_from_the_node(
     #[case] expected: bool,
 ) {
     let node = Gateway::default().assess(conditions);
-    let outage = find_outage(&node, None, || [("lrp".to_owned(), None)].into());
+    let outage = find_outage(&node, None, [].into(), || [("lrp".to_owned(), None)].into());
     assert_eq!(outage.is_some(), expected);
 }

@@ -20,7 +20,7 @@ use ovn_chassis_ovn::northbound::GatewayView;
 
 use self::peers::{Availability, Peer, adjust_for_stop, availability, is_in_hold_down};
 use self::successors::{MoveCause, MovePlan, ReturnPlan, outranks, plan_move, plan_return};
-use super::checks::networks;
+use super::checks::networks::{self, read_mapped};
 use super::checks::outage::{Hosts, Outage, find_outage};
 use super::cloud::{AssessedNode, Cloud};
 
@@ -69,6 +69,10 @@ impl<'a, C: Cloud> Source<'a, C> {
         let is_fully_parked = chassis_node.phase() == NodePhase::Parked && !is_moving;
         let is_failing = stored.is_failing();
         let lost_networks = networks::find_lost(cloud, node);
+        // A port that no gateway can serve is no reason to take the others away.
+        let unmapped = networks::find_unmapped(cloud, node, id).into_iter();
+        let unmapped = unmapped.filter(|port| port.can_move);
+        let unmapped = unmapped.map(|port| port.network).collect();
 
         let mut probe_failures = stored.probe_failures.clone();
         probe_failures.retain(|ProbeFailure { network, .. }| {
@@ -79,7 +83,7 @@ impl<'a, C: Cloud> Source<'a, C> {
             cloud,
             id,
             now,
-            outage: find_outage(node, lost_networks, || read_displaced(cloud, id)),
+            outage: find_outage(node, lost_networks, unmapped, || read_displaced(cloud, id)),
             failures: failed_successors::current_failures(cloud, node),
             probe_failures,
             keeps_rows: chassis_node.keeps_rows(),
@@ -139,7 +143,7 @@ impl<'a, C: Cloud> Source<'a, C> {
             not_returned: self.find_not_returned(&bound),
         };
 
-        let own_networks = read_networks(cloud, self.id).unwrap_or_default();
+        let own_networks = read_mapped(cloud, self.id).unwrap_or_default();
         let networks = if needs_networks(&own_networks, &cause, &peers) {
             cloud.networks().ok_or(PlanError::NetworksPending)?
         } else {
@@ -196,7 +200,7 @@ impl<'a, C: Cloud> Source<'a, C> {
         let mut peers = BTreeMap::new();
         let mut failures = self.failures.clone();
         for id in view.other_chassis() {
-            let Some(networks) = read_networks(self.cloud, id) else {
+            let Some(networks) = read_mapped(self.cloud, id) else {
                 continue;
             };
             let peer = peers.entry(id.clone()).or_insert(Peer {
@@ -322,6 +326,7 @@ fn needs_networks(
         _ => {
             has_partial_loss
                 || !own.is_subset(&peer.networks)
+                || outage.is_some_and(|outage| !outage.unmapped.is_empty())
                 || is_partial_loss(&peer.failed_networks, &peer.networks)
         }
     })
@@ -329,12 +334,6 @@ fn needs_networks(
 
 fn is_partial_loss(failed: &BTreeSet<String>, mapped: &BTreeSet<String>) -> bool {
     !failed.is_empty() && !mapped.is_subset(failed)
-}
-
-/// Returns the physical networks of a chassis, or `None` if it is not known to be registered.
-fn read_networks(cloud: &impl Cloud, id: &SystemId) -> Option<BTreeSet<String>> {
-    let networks = cloud.southbound(|index| Some(index.registered(id)?.networks.clone()));
-    networks.ok()?
 }
 
 /// Returns the ports of a chassis, and the host of each one that has a Southbound row.
@@ -358,7 +357,7 @@ fn read_displaced(cloud: &impl Cloud, id: &SystemId) -> Hosts {
     let Ok((view, mut hosts)) = read_hosts(cloud, id) else {
         return Hosts::new();
     };
-    let is_registered = |id: &SystemId| read_networks(cloud, id).is_some();
+    let is_registered = |id: &SystemId| read_mapped(cloud, id).is_some();
     let displaced = view.ports.iter().filter_map(|port| {
         let host = hosts.remove(&port.name)?;
         let rows = port.effective();

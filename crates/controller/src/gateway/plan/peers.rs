@@ -9,8 +9,9 @@ use ovn_chassis_api::names::PARK_ANNOTATION;
 use ovn_chassis_api::{MoveState, NodePhase, ParkingCause, PlannedRestart, Role};
 use ovn_chassis_runtime::k8s::nodes::{is_annotated, is_cordoned};
 
+use crate::gateway::checks::outage::is_cut_off;
 use crate::gateway::cloud::AssessedNode;
-use crate::health::RESTART_GRACE_PERIOD;
+use crate::health::{Assessment, RESTART_GRACE_PERIOD};
 
 /// Whether another chassis can take gateway ports, in order of preference.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,15 +52,27 @@ pub struct Peer {
     pub problem: Option<String>,
 }
 
-/// Returns whether a node can take gateway ports now. With `must_yield`, it has to take them even
-/// while it is moving its own.
-pub fn availability(
-    node: &AssessedNode,
-    has_lost_network: bool,
-    must_yield: bool,
-    now: Timestamp,
-) -> Availability {
-    let health = &node.health;
+/// Why a gateway that works cannot carry the traffic of a port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NetworkFault<'a> {
+    Unmapped(&'a String),
+    Failed,
+}
+
+impl Peer {
+    /// Checks the gateway for a port on this physical network. Together with [`rate_health`], this
+    /// decides whether it may get the port in a move, a failover or a return.
+    pub fn find_fault<'a>(&self, network: Option<&'a String>) -> Option<NetworkFault<'a>> {
+        if is_cut_off(network, &self.failed_networks) {
+            return Some(NetworkFault::Failed);
+        }
+        let unmapped = network.filter(|network| !self.networks.contains(*network));
+        unmapped.map(NetworkFault::Unmapped)
+    }
+}
+
+/// Returns whether a node could take gateway ports, judging by its health alone.
+pub fn rate_health(health: &Assessment) -> Availability {
     if health.is_restarting && !health.forwards.is_no() {
         return Availability::Restarting;
     }
@@ -75,6 +88,22 @@ pub fn availability(
 
     if health.stop.is_some() {
         return Availability::Restarting;
+    }
+
+    Availability::Available
+}
+
+/// Returns whether a node can take gateway ports now. With `must_yield`, it has to take them even
+/// while it is moving its own.
+pub fn availability(
+    node: &AssessedNode,
+    has_lost_network: bool,
+    must_yield: bool,
+    now: Timestamp,
+) -> Availability {
+    let by_health = rate_health(&node.health);
+    if by_health != Availability::Available {
+        return by_health;
     }
 
     let spec = &node.chassis_node.spec;

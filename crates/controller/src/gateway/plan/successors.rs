@@ -11,7 +11,7 @@ use ovn_chassis_ovn::northbound::{
 };
 use ovn_chassis_ovsdb::Uuid;
 
-use super::peers::{Availability, Peer};
+use super::peers::{Availability, NetworkFault, Peer};
 use crate::gateway::checks::outage::{Hosts, Outage, is_cut_off};
 
 /// Why the ports of a chassis move.
@@ -109,7 +109,7 @@ pub fn plan_move<'a>(
         bound,
         peers,
         cause,
-        missing_networks: find_missing_networks(northbound, &network_of, peers),
+        missing_networks: BTreeMap::new(),
         failed_rows: BTreeSet::new(),
         urgent_rows: BTreeSet::new(),
         confirmed_rows: BTreeSet::new(),
@@ -198,38 +198,16 @@ pub fn outranks(rows: &[&Candidate], chassis: &SystemId, other: &SystemId) -> bo
     priority(chassis) > priority(other)
 }
 
-/// Maps the row of each candidate that lacks the physical network of a port to that network.
-///
-/// All ports of an HA chassis group move together, so a successor needs the networks of all of
-/// them.
-fn find_missing_networks<'a>(
-    northbound: &GatewayView,
-    network_of: impl Fn(&GatewayPort) -> Option<&'a String>,
-    peers: &BTreeMap<SystemId, Peer>,
-) -> BTreeMap<Uuid, &'a String> {
-    let mut missing = BTreeMap::new();
-    for port in &northbound.ports {
-        let Some(network) = network_of(port) else {
-            continue;
-        };
-        for candidate in port.others(&northbound.chassis) {
-            let peer = peers.get(&candidate.chassis);
-            if !peer.is_some_and(|peer| peer.networks.contains(network)) {
-                missing.insert(candidate.row, network);
-            }
-        }
-    }
-    missing
-}
-
 /// The working state of [`plan_move`].
 struct Planner<'a> {
     chassis: &'a SystemId,
     bound: &'a BTreeSet<String>,
     peers: &'a BTreeMap<SystemId, Peer>,
     cause: &'a MoveCause,
-    /// See [`find_missing_networks`].
-    missing_networks: BTreeMap<Uuid, &'a String>,
+    /// The rows of the candidates that lack the physical network of a port, with that network. All
+    /// ports of an HA chassis group move together, so a successor needs the networks of all of
+    /// them.
+    missing_networks: BTreeMap<Uuid, String>,
     /// The rows of the candidates that have lost the uplink for one of the row's ports.
     failed_rows: BTreeSet<Uuid>,
     /// The rows of all candidates for the ports that are cut off.
@@ -259,8 +237,12 @@ impl Planner<'_> {
 
         for candidate in port.others(self.chassis) {
             let peer = self.peers.get(&candidate.chassis);
-            if peer.is_some_and(|peer| is_cut_off(network, &peer.failed_networks)) {
-                self.failed_rows.insert(candidate.row);
+            match peer.and_then(|peer| peer.find_fault(network)) {
+                Some(NetworkFault::Failed) => _ = self.failed_rows.insert(candidate.row),
+                Some(NetworkFault::Unmapped(network)) => {
+                    self.missing_networks.insert(candidate.row, network.clone());
+                }
+                None => {}
             }
             if is_urgent {
                 self.urgent_rows.insert(candidate.row);
