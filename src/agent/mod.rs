@@ -14,6 +14,7 @@
 mod announcements;
 pub(crate) mod apply;
 mod args;
+pub(crate) mod baseline;
 pub(crate) mod check_result;
 pub(crate) mod configurator;
 pub(crate) mod decide;
@@ -21,7 +22,6 @@ mod gateway_probe;
 pub(crate) mod health;
 pub mod metrics;
 pub(crate) mod observe;
-mod readiness;
 mod reconcile;
 mod report;
 mod restart;
@@ -35,6 +35,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context;
+use baseline::readiness::Readiness;
 use configurator::Configurator;
 use metrics::AgentMetrics;
 use ovn_chassis_runtime::k8s::connect;
@@ -71,7 +72,10 @@ async fn run_forever<C: Configurator>(args: &AgentArgs) -> anyhow::Result<Infall
     let _alive = node.state_dir.join(&args.pod_uid)?;
     let node_lock = C::node_lock(args, &node);
     let changes = Changes::watch(&node.state_dir);
-    let health = readiness::read_initial(&node, &args.pod_uid);
+    let health = Health::default();
+    let mut readiness = args
+        .external
+        .then(|| Readiness::new(&node.state_dir, &args.pod_uid, &health));
     let metrics = Metrics::default();
     let agent_metrics = AgentMetrics::register(&metrics);
 
@@ -84,8 +88,9 @@ async fn run_forever<C: Configurator>(args: &AgentArgs) -> anyhow::Result<Infall
         tracing::info!("node {}: active", args.node_name);
         let client = connect().await?;
 
+        let readiness = readiness.as_mut();
         let reconciler =
-            reconcile::run::<C>(args, client, &node, &node_lock, &health, &agent_metrics);
+            reconcile::run::<C>(args, client, &node, &node_lock, readiness, &agent_metrics);
         tokio::select! {
             result = reconciler => match result? {},
             result = wait_for_lock_loss(&node_lock, &changes) => {

@@ -2,10 +2,13 @@
 
 use std::convert::Infallible;
 
+use ovn_chassis_api::conditions::node::CONTROLLER_READY;
+use ovn_chassis_api::reason::NodeReason;
 use ovn_chassis_api::{OVNChassisNode, StopRequest, StopResponse};
 use ovn_chassis_runtime::k8s::{Cache, ObjectKey};
 use tokio::sync::watch;
 
+use super::sync_requests::needs_recompute;
 use crate::host::changes::Changes;
 use crate::host::daemon::Daemon;
 use crate::host::node::LocalNode;
@@ -28,8 +31,10 @@ pub async fn relay_stop_requests(
         let chassis_node = cache.get(key);
         if let Some(chassis_node) = &chassis_node {
             state_dir.write_has_gateway_rows(chassis_node.lifecycle().placement.has_gateway_rows);
+            state_dir.write_has_released_ports(has_released_ports(chassis_node));
         } else if cache.is_synced(&key.namespace) {
             state_dir.write_has_gateway_rows(false);
+            state_dir.write_has_released_ports(true);
         }
 
         let request = state_dir.read_stop_request();
@@ -53,6 +58,15 @@ pub async fn relay_stop_requests(
             _ = changed.changed() => {}
         }
     }
+}
+
+/// Whether `ovn-controller` has recomputed its flows since the last move, and would have noticed a
+/// failover.
+fn has_released_ports(node: &OVNChassisNode) -> bool {
+    let reason = node.condition(CONTROLLER_READY).and_then(NodeReason::of);
+    let is_in_sync = matches!(reason, Some(NodeReason::Connected | NodeReason::Regression));
+    let has_rows = node.lifecycle().placement.has_gateway_rows;
+    !needs_recompute(node, None) && (is_in_sync || !has_rows)
 }
 
 /// Returns a daemon that the move needs, but that has exited, for example because its container

@@ -61,7 +61,7 @@ pub async fn answer_sync_requests(
 
 /// `acknowledged` is the generation of the latest sync request that this agent has acknowledged.
 /// The status may not show it yet.
-fn needs_recompute(node: &OVNChassisNode, acknowledged: Option<i64>) -> bool {
+pub(super) fn needs_recompute(node: &OVNChassisNode, acknowledged: Option<i64>) -> bool {
     let acknowledged = acknowledged.unwrap_or(node.observed_sync_generation());
     node.lifecycle().recompute_generation > Some(acknowledged)
 }

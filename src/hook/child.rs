@@ -1,4 +1,4 @@
-//! The duties of PID 1: reaping orphans, carrying out the warm restart of a new `ovs-vswitchd`, and
+//! The duties of PID 1: reaping orphans, carrying out the warm restart of a new daemon, and
 //! keeping the container running until the kubelet stops it.
 
 use std::os::unix::process::ExitStatusExt;
@@ -16,8 +16,10 @@ use ovn_chassis_runtime::ops::one_thread::sleep_until;
 use signal_hook::consts::SIGCHLD;
 use signal_hook_tokio::Signals;
 use tokio::process::Child;
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use crate::host::daemon::Daemon;
 use crate::host::node::LocalNode;
 use crate::host::tunnels::TunnelOverrides;
 
@@ -30,10 +32,10 @@ const SIGTERM_TIMEOUT: Duration = Duration::from_secs(5);
 /// Waits for `child`, and reaps orphans meanwhile. Returns `None` if `interrupt` completes first.
 /// That future must not run child processes, because they would be reaped as orphans.
 ///
-/// With `restores_switch`, this also carries out the warm restart of a new `ovs-vswitchd`.
+/// This also carries out the warm restart of `daemon`, if that is given.
 pub async fn wait_for_child(
     node: &LocalNode,
-    restores_switch: bool,
+    daemon: Option<Daemon>,
     child: &mut Child,
     interrupt: impl Future<Output = ()>,
 ) -> anyhow::Result<Option<ExitStatus>> {
@@ -43,11 +45,17 @@ pub async fn wait_for_child(
     reap_orphans(pid);
 
     let mut interrupt = pin!(interrupt);
-    // The restore, the watchdog and the tunnel checks run inside this loop rather than in tasks, so
-    // that `reap_orphans` cannot reap their child processes.
+    let is_switch = daemon == Some(Daemon::OvsVswitchd);
+    // This task starts no child process. It returns whether the switch has got its old flows.
+    let mut task = JoinSet::new();
+    task.spawn(keep_flows(node.clone(), daemon));
+    let mut has_flows = false;
+
+    // The rules of other bridges, the watchdog and the tunnels are handled inside this loop rather
+    // than in tasks, so that `reap_orphans` cannot reap their child processes.
     let mut restore = pin!(node.restore_openflow());
-    let mut is_restoring = restores_switch;
-    let mut next_check = restores_switch.then(Instant::now);
+    let mut is_restoring = is_switch;
+    let mut next_check = is_switch.then(Instant::now);
     let mut overrides = None;
     loop {
         tokio::select! {
@@ -56,14 +64,32 @@ pub async fn wait_for_child(
             status = child.wait() => return status.map(Some).context("cannot wait for the daemon"),
             () = &mut interrupt => return Ok(None),
             () = &mut restore, if is_restoring => is_restoring = false,
+            // The flows count only once the other bridges have their rules too.
+            Some(result) = task.join_next(), if !is_restoring => {
+                has_flows = result.unwrap_or(false);
+                if has_flows {
+                    next_check = Some(Instant::now());
+                }
+            }
             _ = sigchld.next(), if !is_restoring => reap_orphans(pid),
             () = sleep_until(next_check) => {
                 let overrides = overrides.get_or_insert_with(|| TunnelOverrides::load(node));
-                let delay = check_warm_restart(node, overrides).await;
+                let delay = check_warm_restart(node, overrides, has_flows).await;
                 next_check = delay.map(|delay| Instant::now() + delay);
             }
         }
     }
+}
+
+/// Does the daemon's part in keeping the flows of the integration bridge. Returns whether it has
+/// restored them.
+async fn keep_flows(node: LocalNode, daemon: Option<Daemon>) -> bool {
+    match daemon {
+        Some(Daemon::OvsVswitchd) => return node.restore_flows().await,
+        Some(Daemon::OvnController) => node.allow_flow_install().await,
+        Some(Daemon::OvsdbServer) | None => {}
+    }
+    false
 }
 
 /// Keeps the container running after its preStop hook, until SIGTERM has arrived.
@@ -81,10 +107,16 @@ pub fn pid_of(child: &Child) -> Option<Pid> {
     child.id()?.try_into().ok().map(Pid::from_raw)
 }
 
-/// Runs the watchdog of `flow-restore-wait`, and updates the tunnels. Returns the delay until the
+/// Updates the tunnels, and runs the watchdog of `flow-restore-wait`. Returns the delay until the
 /// next call, or `None` once the warm restart is over.
-async fn check_warm_restart(node: &LocalNode, overrides: &mut TunnelOverrides) -> Option<Duration> {
-    let delays = [node.run_watchdog().await, overrides.reconcile(node).await];
+async fn check_warm_restart(
+    node: &LocalNode,
+    overrides: &mut TunnelOverrides,
+    has_flows: bool,
+) -> Option<Duration> {
+    let tunnel_delay = overrides.reconcile(node).await;
+    let can_forward = has_flows && !node.is_tunnel_restore_pending();
+    let delays = [tunnel_delay, node.run_watchdog(can_forward).await];
     let delay = delays.into_iter().flatten().min();
     tracing::trace!(next_check = ?delay, "checked the warm restart");
     delay

@@ -23,10 +23,14 @@ pub fn exit_arguments(daemon: Daemon) -> &'static [&'static str] {
     }
 }
 
+/// Returns how much of `time_left` may be spent on saving. The rest is for the daemon to exit.
+pub fn save_time_limit(time_left: Duration) -> Duration {
+    SAVE_TIMEOUT.min(time_left / 2)
+}
+
 /// Saves what the next `ovs-vswitchd` restores. `time_left` is the time for the whole stop.
 pub async fn save_switch_state(node: &LocalNode, time_left: Duration) -> anyhow::Result<()> {
-    // The other half of the time is left for the daemon to exit.
-    let time_limit = SAVE_TIMEOUT.min(time_left / 2);
+    let time_limit = save_time_limit(time_left);
     let (openflow, tunnels) = tokio::join!(
         node.save_openflow(time_limit),
         // Without this list, the next daemon's tunnels drop packets until their BFD sessions are up.

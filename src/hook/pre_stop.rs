@@ -10,7 +10,9 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::time::{sleep, timeout};
 
-use super::exit::{CONNECT_RETRY_INTERVAL, EXIT_CALL_TIMEOUT, exit_arguments, save_switch_state};
+use super::exit::{
+    CONNECT_RETRY_INTERVAL, EXIT_CALL_TIMEOUT, exit_arguments, save_switch_state, save_time_limit,
+};
 use super::gateway::{self, HOOK_START_TIMEOUT};
 use super::marker;
 use crate::host::changes::Changes;
@@ -173,7 +175,11 @@ async fn prepare_switch(
     }
 
     let _request = gateway::move_ports(node, move_timeout).await;
-    if let Err(error) = save_switch_state(node, stop_timeout).await {
+    let (state, flows) = tokio::join!(
+        save_switch_state(node, stop_timeout),
+        node.save_flows(save_time_limit(stop_timeout))
+    );
+    if let Err(error) = state.and(flows) {
         tracing::warn!("{daemon}: cannot save its state: {error}");
     }
 

@@ -23,7 +23,7 @@ use super::pre_stop::{Process, prepare_database};
 use crate::host::daemon::Daemon;
 use crate::host::node::LocalNode;
 use crate::host::state_dir::{LOCK_POLL_INTERVAL, poll};
-use crate::ovs::datapath::{KERNEL_DATAPATH, uses_kernel_datapath};
+use crate::ovs::datapath::{KERNEL_DATAPATH, remove_wait_before_clear, uses_kernel_datapath};
 use crate::ovs::tunnels::remove_all_overrides;
 
 /// How long the command is delayed for a database that does not answer. The command itself may be
@@ -47,9 +47,8 @@ pub async fn run(
         () = shutdown.requested() => Ok(None),
         child = start(node, daemon, command, &mut daemon_lock, &mut child) => child.map(Some),
     };
-    let is_switch = daemon == Daemon::OvsVswitchd;
     let result = match started {
-        Ok(Some(child)) => wait_for_child(node, is_switch, child, shutdown.requested()).await,
+        Ok(Some(child)) => wait_for_child(node, Some(daemon), child, shutdown.requested()).await,
         Ok(None) => Ok(None),
         Err(error) => Err(error),
     };
@@ -57,8 +56,8 @@ pub async fn run(
     if matches!(result, Ok(None)) {
         stop_daemon(node, daemon).await;
     }
-    if is_switch && daemon_lock.is_some() {
-        abandon_warm_restart(node).await;
+    if daemon_lock.is_some() {
+        abandon_warm_restart(node, daemon).await;
     }
 
     let Some(status) = result? else {
@@ -93,6 +92,10 @@ async fn start<'a>(
         return Ok(child.insert(spawn(command)?));
     }
 
+    if daemon == Daemon::OvnController {
+        node.wait_for_flow_restore().await;
+    }
+
     let mut waiting = pin!(maybe_done(wait_for_node(node, daemon, daemon_lock)));
     if timeout(DATABASE_TIMEOUT, &mut waiting).await.is_err() {
         let socket = node.dirs.db_socket();
@@ -101,7 +104,7 @@ async fn start<'a>(
             socket.display()
         );
         let child = child.insert(spawn(command)?);
-        wait_for_child(node, false, child, &mut waiting).await?;
+        wait_for_child(node, None, child, &mut waiting).await?;
     }
 
     let prepared = match waiting.take_output() {
@@ -156,6 +159,7 @@ async fn begin_warm_restart(node: &LocalNode, daemon: Daemon) -> anyhow::Result<
         return Ok(node.begin_flow_install().await?);
     }
     node.prepare_openflow_restore();
+    node.prepare_flow_restore();
     if if_nametoindex(KERNEL_DATAPATH).is_err() {
         // After a boot there are no flows to keep, and the host may need a bridge to reach OVN.
         return node.end_flow_restore_wait(false).await;
@@ -165,7 +169,14 @@ async fn begin_warm_restart(node: &LocalNode, daemon: Daemon) -> anyhow::Result<
 }
 
 /// Undoes what is left of a warm restart.
-async fn abandon_warm_restart(node: &LocalNode) {
+async fn abandon_warm_restart(node: &LocalNode, daemon: Daemon) {
+    if daemon == Daemon::OvnController {
+        // This fails if the database has exited first. The next `hook start` then removes the key.
+        let _ = remove_wait_before_clear(&node.dirs).await;
+        return;
+    }
+
+    node.cancel_flow_restore();
     node.cancel_flow_restore_wait().await;
     // This fails unless the command has left the daemon running in the background.
     let _ = remove_all_overrides(&Daemon::OvsVswitchd.control_socket(&node.dirs)).await;

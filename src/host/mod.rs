@@ -6,7 +6,9 @@
 //! daemon as its child.
 
 pub mod changes;
+pub mod computation;
 pub mod daemon;
+mod integration_bridge;
 pub mod node;
 pub mod node_lock;
 mod openflow;

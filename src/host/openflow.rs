@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::daemon::Daemon;
 use super::node::LocalNode;
 use super::state_dir::{read_state, replace_state};
-use super::warm_restart::{FLOW_RESTORE_WAIT_TIMEOUT, read_boot_id, uptime};
+use super::warm_restart::{FLOW_TIMEOUT, read_boot_id, uptime};
 use crate::ovs::openflow::{
     Bridge, MAX_STATE_BYTES, OpenFlowError, Switch, Tables, fetch_bridges, has_created_bridges,
 };
@@ -41,24 +41,43 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The errors appear in a condition, so their length is limited.
 const MAX_ERROR_CHARS: usize = 1000;
 
+/// When a snapshot was written.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct SavedAt {
+    boot_id: String,
+    /// See [`uptime`].
+    uptime: Duration,
+}
+
+impl SavedAt {
+    pub(super) fn now() -> Self {
+        Self {
+            boot_id: read_boot_id(),
+            uptime: uptime(),
+        }
+    }
+
+    /// Whether the snapshot has the state of the last `ovs-vswitchd`.
+    pub(super) fn is_recent(&self) -> bool {
+        self.is_recent_at(&Self::now())
+    }
+
+    fn is_recent_at(&self, now: &Self) -> bool {
+        let age = now.uptime.checked_sub(self.uptime);
+        self.boot_id == now.boot_id && age.is_some_and(|age| age < STALE_SNAPSHOT_THRESHOLD)
+    }
+}
+
 /// The OpenFlow state of a node.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Snapshot {
-    boot_id: String,
-    /// The machine's [`uptime`] when the snapshot was written.
-    saved_at: Duration,
+    saved_at: SavedAt,
     bridges: Vec<(Bridge, Tables)>,
     /// Why other bridges could not be saved.
     errors: Vec<String>,
 }
 
 impl Snapshot {
-    /// Whether this is the state of the last `ovs-vswitchd`.
-    fn is_current(&self, boot_id: &str, now: Duration) -> bool {
-        let age = now.checked_sub(self.saved_at);
-        self.boot_id == boot_id && age.is_some_and(|age| age < STALE_SNAPSHOT_THRESHOLD)
-    }
-
     fn tables_of(&self, bridge: &Bridge) -> Option<&Tables> {
         self.bridges
             .iter()
@@ -95,8 +114,7 @@ impl LocalNode {
             tracing::warn!("{error}");
         }
 
-        snapshot.boot_id = read_boot_id();
-        snapshot.saved_at = uptime();
+        snapshot.saved_at = SavedAt::now();
         let text = serde_json::to_string(&snapshot)?;
         Ok(replace_state(&self.state_dir.file(SAVED_FILE), &text)?)
     }
@@ -107,7 +125,7 @@ impl LocalNode {
         let mut earlier = self
             .read_snapshot(SAVED_FILE)
             .unwrap_or_default()
-            .filter(|earlier| earlier.is_current(&read_boot_id(), uptime()))
+            .filter(|earlier| earlier.saved_at.is_recent())
             .unwrap_or_default();
         let database_deadline = deadline.min(Instant::now() + DATABASE_TIMEOUT);
         let bridges = match self.fetch_bridges_until(database_deadline).await {
@@ -175,9 +193,7 @@ impl LocalNode {
 
         match self.read_snapshot(PENDING_FILE) {
             Ok(None) => {}
-            Ok(Some(snapshot)) if snapshot.is_current(&read_boot_id(), uptime()) => {
-                return;
-            }
+            Ok(Some(snapshot)) if snapshot.saved_at.is_recent() => return,
             Ok(Some(_)) => tracing::warn!("the saved OpenFlow rules are stale; ignoring them"),
             Err(error) => self.report_errors(&[format!("{error:#}")]),
         }
@@ -207,7 +223,7 @@ impl LocalNode {
             return Ok(errors);
         }
 
-        timeout(FLOW_RESTORE_WAIT_TIMEOUT, self.wait_for_bridges())
+        timeout(FLOW_TIMEOUT, self.wait_for_bridges())
             .await
             .context("ovs-vswitchd did not create its bridges")?;
         let deadline = Instant::now() + RESTORE_TIMEOUT;
@@ -227,7 +243,7 @@ impl LocalNode {
         Ok(errors)
     }
 
-    async fn wait_for_bridges(&self) {
+    pub(super) async fn wait_for_bridges(&self) {
         while !has_created_bridges(&Daemon::OvsVswitchd.control_socket(&self.dirs)).await {
             let bridges = fetch_bridges(&self.dirs).await;
             if bridges.is_ok_and(|bridges| bridges.is_empty()) {
@@ -256,7 +272,7 @@ impl LocalNode {
         }
     }
 
-    fn remove_state(&self, file: &str) {
+    pub(super) fn remove_state(&self, file: &str) {
         let path = self.state_dir.file(file);
         if let Err(error) = fs::remove_file(&path)
             && error.kind() != ErrorKind::NotFound
@@ -279,12 +295,10 @@ mod tests {
     #[case::other_boot("b", 101, false)]
     #[case::from_the_future("a", 50, false)]
     fn uses_only_current_snapshot(#[case] boot_id: &str, #[case] now: u64, #[case] expected: bool) {
-        let snapshot = Snapshot {
-            boot_id: "a".to_owned(),
-            saved_at: Duration::from_secs(100),
-            ..Snapshot::default()
+        let at = |boot_id: &str, seconds| SavedAt {
+            boot_id: boot_id.to_owned(),
+            uptime: Duration::from_secs(seconds),
         };
-        let now = Duration::from_secs(now);
-        assert_eq!(snapshot.is_current(boot_id, now), expected);
+        assert_eq!(at("a", 100).is_recent_at(&at(boot_id, now)), expected);
     }
 }

@@ -6,12 +6,15 @@
 //! | `NAME.holder` | the UID of the pod that has the node lock | held while that changes |
 //! | `DAEMON.lock` | | taken by `hook start`, and held until the daemon exits |
 //! | `DAEMON.stopping` | | held while the daemon's preStop hook runs |
-//! | `has-gateway-rows`, `stop-*` | see `stop_request` | |
+//! | `has-*`, `stop-*` | see `stop_request` | |
 //! | `ready` | the latest pod whose agent became ready | |
+//! | `baseline` | what worked under that pod | |
 //! | `DAEMON.restart` | the phase of a warm restart | |
+//! | `ovn-controller.progress` | when a new `ovn-controller` was last seen computing its flows | |
 //! | `warm-restart.lock` | | held for each step of a warm restart |
 //! | `tunnels` | tunnels that forwarded when `ovs-vswitchd` stopped, until they do again | |
 //! | `tunnels.pending` | tunnels whose BFD sessions are pending | |
+//! | `flows`, `flows.pending` | see `integration_bridge` | |
 //! | `openflow` | the rules of other bridges when `ovs-vswitchd` stopped | |
 //! | `openflow.pending` | the same rules, until they are restored | |
 //! | `openflow.error` | why rules were lost in the last restart | |
@@ -112,14 +115,23 @@ impl StateDir {
         Ok(path.exists() && try_lock(&path)?.is_none())
     }
 
+    fn daemon_lock_file(&self, daemon: Daemon) -> PathBuf {
+        self.file(format!("{daemon}.lock"))
+    }
+
     /// Takes the daemon's lock if it is free. A child that inherits the file inherits the lock.
     pub fn try_lock_daemon(&self, daemon: Daemon) -> Result<Option<File>, LockError> {
-        try_lock(&self.file(format!("{daemon}.lock")))
+        try_lock(&self.daemon_lock_file(daemon))
     }
 
     /// Returns whether `hook start` runs the daemon, or is about to start it.
     pub fn is_daemon_locked(&self, daemon: Daemon) -> Result<bool, LockError> {
-        is_locked(&self.file(format!("{daemon}.lock")))
+        is_locked(&self.daemon_lock_file(daemon))
+    }
+
+    /// Returns whether `hook start` has run the daemon since the boot.
+    pub(crate) fn was_daemon_locked(&self, daemon: Daemon) -> bool {
+        self.daemon_lock_file(daemon).exists()
     }
 
     fn stopping_file(&self, daemon: Daemon) -> PathBuf {

@@ -9,6 +9,7 @@ use super::daemon::Daemon;
 use super::state_dir::{StateDir, read_state, replace_state};
 
 const GATEWAY_FILE: &str = "has-gateway-rows";
+const RELEASED_FILE: &str = "has-released-ports";
 const REQUEST_FILE: &str = "stop-request";
 const RESPONSE_FILE: &str = "stop-response";
 const WARNING_FILE: &str = "stop-warning";
@@ -21,6 +22,15 @@ impl StateDir {
 
     pub(crate) fn write_has_gateway_rows(&self, has_rows: bool) {
         self.write_json(GATEWAY_FILE, Some(has_rows));
+    }
+
+    /// Whether the node's flows are known to serve no gateway port that has left it.
+    pub(crate) fn read_has_released_ports(&self) -> bool {
+        self.read_json(RELEASED_FILE).unwrap_or(false)
+    }
+
+    pub(crate) fn write_has_released_ports(&self, has_released: bool) {
+        self.write_json(RELEASED_FILE, Some(has_released));
     }
 
     /// Reads the request of the hook that is running. A hook that was killed has none.

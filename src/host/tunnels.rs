@@ -22,7 +22,7 @@ use super::daemon::Daemon;
 use super::node::LocalNode;
 use super::openflow::STALE_SNAPSHOT_THRESHOLD;
 use super::state_dir::{LockError, read_state, replace_state};
-use super::warm_restart::{FLOW_RESTORE_WAIT_TIMEOUT, uptime};
+use super::warm_restart::{FLOW_TIMEOUT, uptime};
 use crate::ovs::appctl::AppctlError;
 use crate::ovs::openflow::has_created_bridges;
 use crate::ovs::tunnels::{Session, fetch_sessions, override_all, remove_override};
@@ -206,8 +206,9 @@ impl TunnelOverrides {
         }
 
         let now = Instant::now();
-        let is_waiting_for_flows = node.read_flow_restore_wait().is_some()
-            && now - self.started_at < FLOW_RESTORE_WAIT_TIMEOUT;
+        let is_waiting_for_flows = node.read_flow_restore_wait().is_some_and(|restart| {
+            restart.stalled_for(node.read_progress(), uptime()) < FLOW_TIMEOUT
+        });
         if !is_waiting_for_flows {
             self.flag_cleared_at.get_or_insert(now);
         }

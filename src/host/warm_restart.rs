@@ -2,12 +2,13 @@
 //!
 //! - `ovs-vswitchd` starts with `flow-restore-wait`, so the kernel keeps its flows until the
 //!   OpenFlow tables are complete again.
-//! - `ovn-controller` leaves the old flows in the tables until it has computed new ones.
+//! - `ovn-controller` leaves the old flows in the tables until it has computed new ones. Before
+//!   OVN 25.09, its entrypoint sees to that.
 //!
 //! A state file per daemon records the restart in progress, so that any later process can finish
-//! it. Normally the agent does so as soon as the flows are installed. Otherwise a watchdog in PID 1
-//! of the `ovs-vswitchd` container removes `flow-restore-wait` after a timeout. One lock
-//! serializes all steps.
+//! it. Normally the agent does so as soon as the flows are installed, or the entrypoint of
+//! `ovs-vswitchd` once it has restored the old ones. Otherwise a watchdog in that entrypoint
+//! removes `flow-restore-wait` after a timeout. One lock serializes all steps.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -18,18 +19,23 @@ use ovn_chassis_runtime::ops::PolicyTimer;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::changes::Changes;
+use super::computation::{Computation, SAMPLE_INTERVAL, Sample};
 use super::daemon::Daemon;
 use super::node::LocalNode;
 use super::state_dir::{LockError, poll, read_state, replace_state, try_lock};
-use crate::ovs::datapath;
+use crate::ovs::appctl::{AppctlError, ControllerUsage};
+use crate::ovs::datapath::{self, MAX_COMPUTATION_TIME};
+use crate::ovs::openflow::connection::Connection;
 
-/// How long `flow-restore-wait` may stay set.
-pub const FLOW_RESTORE_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// When the watchdog clears it.
-const WATCHDOG_TIMEOUT: PolicyTimer =
-    PolicyTimer::new("WATCHDOG_TIMEOUT", FLOW_RESTORE_WAIT_TIMEOUT);
-/// How long to wait for a new `ovn-controller` to install its flows.
-pub const FLOW_INSTALL_TIMEOUT: Duration = Duration::from_secs(40);
+/// How long a restart waits for its flows, not counting the time that a new `ovn-controller` spends
+/// computing them.
+pub const FLOW_TIMEOUT: Duration = Duration::from_secs(60);
+/// When the watchdog clears `flow-restore-wait`.
+const WATCHDOG_TIMEOUT: PolicyTimer = PolicyTimer::new("WATCHDOG_TIMEOUT", FLOW_TIMEOUT);
+/// A daemon that takes longer to answer is busy.
+pub const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+/// State file with the [`uptime`] in milliseconds at which a new `ovn-controller` was last working.
+const PROGRESS_FILE: &str = "ovn-controller.progress";
 /// A daemon exits within this time, so an older [`Phase::Stopping`] is stale.
 const TERMINATION_GRACE_PERIOD: Duration = Duration::from_secs(60);
 /// After one daemon has begun to stop, how long the other one waits for it to be started again.
@@ -72,15 +78,21 @@ impl WarmRestart {
         now.checked_sub(self.since).unwrap_or(Duration::MAX)
     }
 
+    /// Returns how long the restart has made no progress, given [`LocalNode::read_progress`].
+    pub fn stalled_for(&self, progress_at: Duration, now: Duration) -> Duration {
+        let since_progress = now.checked_sub(progress_at).unwrap_or(Duration::MAX);
+        self.age(now).min(since_progress)
+    }
+
     /// Returns whether this restart of `daemon` should still delay a stop of the other daemon.
     pub fn is_in_flight(&self, daemon: Daemon, now: Duration) -> bool {
         let max_age = match (self.phase, daemon) {
             (Phase::Overdue, _) => return false,
             (Phase::Stopping, _) => NEXT_START_TIMEOUT,
-            (Phase::WaitingForFlows, Daemon::OvnController) => FLOW_INSTALL_TIMEOUT,
+            (Phase::WaitingForFlows, Daemon::OvnController) => FLOW_TIMEOUT,
             // The running ovn-controller gets half of the timeout to install its flows. That leaves
             // the other half for the ovn-controller that replaces it.
-            (Phase::WaitingForFlows, _) => FLOW_RESTORE_WAIT_TIMEOUT / 2,
+            (Phase::WaitingForFlows, _) => FLOW_TIMEOUT / 2,
         };
         self.age(now) < max_age
     }
@@ -133,6 +145,19 @@ impl LocalNode {
     pub(crate) fn read_flow_restore_wait(&self) -> Option<WarmRestart> {
         self.read_restart(Daemon::OvsVswitchd)
             .filter(|restart| restart.phase == Phase::WaitingForFlows)
+    }
+
+    /// Reads the [`uptime`] at which a new `ovn-controller` was last seen computing its flows.
+    pub fn read_progress(&self) -> Duration {
+        let text = read_state(&self.state_dir.file(PROGRESS_FILE)).unwrap_or_default();
+        Duration::from_millis(text.trim().parse().unwrap_or_default())
+    }
+
+    fn record_progress(&self) {
+        let text = format!("{}\n", uptime().as_millis());
+        if let Err(error) = replace_state(&self.state_dir.file(PROGRESS_FILE), &text) {
+            tracing::debug!("the restart may time out early: {error}");
+        }
     }
 
     fn write_restart(&self, daemon: Daemon, restart: Option<WarmRestart>) -> Result<(), LockError> {
@@ -193,7 +218,7 @@ impl LocalNode {
 
         match result {
             Ok(true) => {
-                tracing::info!("set flow-restore-wait until ovn-controller installs its flows")
+                tracing::info!("set flow-restore-wait until the switch has its flows")
             }
             Ok(false) => tracing::info!("no kernel flows to preserve"),
             Err(error) => {
@@ -205,9 +230,6 @@ impl LocalNode {
     /// Returns whether the flag was set.
     async fn try_begin_flow_restore_wait(&self) -> anyhow::Result<bool> {
         let _lock = self.lock_warm_restart().await?;
-        if !self.dirs.is_sidecar_mode {
-            datapath::remove_wait_before_clear(&self.dirs).await?;
-        }
         if datapath::uses_kernel_datapath(&self.dirs).await? != Some(true) {
             self.write_restart(Daemon::OvsVswitchd, None)?;
             return Ok(false);
@@ -258,14 +280,23 @@ impl LocalNode {
         }
     }
 
-    /// Clears `flow-restore-wait` once it has been set for [`WATCHDOG_TIMEOUT`].
+    /// Clears `flow-restore-wait` if the switch `can_forward` with restored flows, or else once the
+    /// restart has stalled for [`WATCHDOG_TIMEOUT`].
     ///
     /// Returns the delay until the next call, or `None` once the flag is cleared. Only the next
     /// start sets it again.
-    pub(crate) async fn run_watchdog(&self) -> Option<Duration> {
+    pub(crate) async fn run_watchdog(&self, can_forward: bool) -> Option<Duration> {
         let timeout = WATCHDOG_TIMEOUT.get();
         let restart = self.read_flow_restore_wait()?;
-        let remaining = timeout.saturating_sub(restart.age(uptime()));
+        if can_forward {
+            match self.end_flow_restore_wait(false).await {
+                Ok(()) => tracing::info!("cleared flow-restore-wait: the flows are restored"),
+                Err(error) => tracing::warn!("cannot clear flow-restore-wait yet: {error}"),
+            }
+            return Some(POLL_INTERVAL);
+        }
+
+        let remaining = timeout.saturating_sub(restart.stalled_for(self.read_progress(), uptime()));
         if !remaining.is_zero() {
             return Some(remaining);
         }
@@ -282,18 +313,75 @@ impl LocalNode {
 
     /// Preserves the old flows and records the restart, before `ovn-controller` starts.
     pub(crate) async fn begin_flow_install(&self) -> Result<(), LockError> {
-        // In sidecar mode, the settings belong to the user.
-        if !self.dirs.is_sidecar_mode
-            && let Err(error) = datapath::set_wait_before_clear(&self.dirs).await
-        {
+        if let Err(error) = self.delay_flow_install().await {
             tracing::warn!("ovn-controller may clear the old flows too early: {error}");
-        }
-        if let Err(error) = datapath::reset_nb_cfg(&self.dirs).await {
-            tracing::warn!("the new flows may be considered complete too early: {error}");
         }
 
         let _lock = self.lock_warm_restart().await?;
         self.enter_phase(Daemon::OvnController, Phase::WaitingForFlows)
+    }
+
+    /// Delays it only if there are flows to keep, in the kernel or in the tables.
+    async fn delay_flow_install(&self) -> Result<(), AppctlError> {
+        if self.read_flow_restore_wait().is_some() || datapath::may_have_flows(&self.dirs).await? {
+            datapath::set_wait_before_clear(&self.dirs).await
+        } else {
+            datapath::remove_wait_before_clear(&self.dirs).await
+        }
+    }
+
+    /// Waits until the new `ovn-controller` has computed its flows, and then lets it install them.
+    /// Meanwhile, it keeps both restarts from timing out, for at most [`MAX_COMPUTATION_TIME`].
+    ///
+    /// Starts no child process.
+    pub(crate) async fn allow_flow_install(&self) {
+        let mut computation = Computation::default();
+        let mut previous_flows = None;
+        let mut deadline = None;
+        loop {
+            sleep(SAMPLE_INTERVAL).await;
+            let sample = self.sample_controller().await;
+            computation.record(sample);
+            if sample.is_working() {
+                let now = Instant::now();
+                if now < *deadline.get_or_insert(now + MAX_COMPUTATION_TIME) {
+                    self.record_progress();
+                }
+            }
+
+            if previous_flows.is_none() {
+                let count = timeout(QUERY_TIMEOUT, self.count_flows()).await;
+                previous_flows = count.ok().and_then(Result::ok);
+            }
+            if !previous_flows.is_some_and(|flows| computation.is_finished(flows)) {
+                continue;
+            }
+            match datapath::remove_wait_before_clear(&self.dirs).await {
+                Ok(()) => return tracing::info!("ovn-controller has computed its flows"),
+                Err(error) => tracing::debug!("cannot end the wait of ovn-controller: {error}"),
+            }
+        }
+    }
+
+    /// Asks `ovn-controller` how far it has come with its flows.
+    pub async fn sample_controller(&self) -> Sample {
+        let call =
+            |command| Daemon::OvnController.call_any_instance(&self.dirs, command, QUERY_TIMEOUT);
+        match tokio::try_join!(call("connection-status"), call("memory/show")) {
+            Ok((status, usage)) => Sample::Answered {
+                is_connected: status == "connected",
+                usage: ControllerUsage::parse(&usage),
+            },
+            Err(AppctlError::NoReply(_)) => Sample::Busy,
+            Err(_) => Sample::Absent,
+        }
+    }
+
+    /// Returns the number of flows in the integration bridge.
+    async fn count_flows(&self) -> anyhow::Result<u64> {
+        let bridge = datapath::fetch_integration_bridge(&self.dirs).await?;
+        let mut switch = Connection::open(&self.dirs.openflow_socket(&bridge)).await?;
+        Ok(switch.count_flows().await?)
     }
 
     /// Records that the flows of `ovn-controller` are installed, or that they are `overdue`.
@@ -384,7 +472,7 @@ mod tests {
     #[rstest]
     #[case(Phase::Stopping, Daemon::OvsVswitchd, 105)]
     #[case(Phase::Stopping, Daemon::OvnController, 105)]
-    #[case(Phase::WaitingForFlows, Daemon::OvnController, 140)]
+    #[case(Phase::WaitingForFlows, Daemon::OvnController, 160)]
     #[case(Phase::WaitingForFlows, Daemon::OvsVswitchd, 130)]
     fn restart_expires(#[case] phase: Phase, #[case] daemon: Daemon, #[case] expiry: u64) {
         assert!(in_flight_at(phase, daemon, expiry - 1));

@@ -55,6 +55,31 @@ impl OpenFlowCounts {
     }
 }
 
+/// What the memory usage of `ovn-controller` shows about its flows (`controller/ofctrl.c`).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ControllerUsage {
+    /// The size of the flows that it has computed, or `None` if it has none.
+    pub desired_flows_kib: Option<u64>,
+    /// It has sent flows to the switch.
+    pub has_installed: bool,
+    /// The switch has yet to acknowledge some of them.
+    pub has_backlog: bool,
+    /// A logical switch or router has a port or a gateway on this chassis.
+    pub has_datapaths: bool,
+}
+
+impl ControllerUsage {
+    /// Parses the output of `memory/show`, which omits sizes of zero.
+    pub fn parse(output: &str) -> Self {
+        Self {
+            desired_flows_kib: find_count(output, "ofctrl_desired_flow_usage-KB:"),
+            has_installed: find_count(output, "ofctrl_installed_flow_usage-KB:").is_some(),
+            has_backlog: find_count(output, "oflow_update_usage-KB:").is_some(),
+            has_datapaths: find_count(output, "local_datapath_usage-KB:").is_some(),
+        }
+    }
+}
+
 fn find_count(output: &str, prefix: &str) -> Option<u64> {
     output
         .split_whitespace()

@@ -1,8 +1,9 @@
 //! Open vSwitch operations for warm restarts: `flow-restore-wait` and a bridge's flows.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ovn_chassis_ovsdb::{Client, ClientError, Condition, Datum, Mutation, Operation, Outcome, Row};
+use ovn_chassis_ovsdb::{Datum, Mutation, Operation, Outcome, Row};
 use tokio::process::Command;
 
 use super::appctl::{AppctlError, transact};
@@ -32,20 +33,16 @@ const FLOW_DUMP_TIMEOUT: Duration = Duration::from_secs(5);
 pub const MANAGED_FLOW_RESTORE_WAIT_KEY: &str = "ovn-managed-flow-restore-wait";
 const FLOW_RESTORE_WAIT_KEY: &str = "flow-restore-wait";
 
-/// The `external_ids` key that makes a new `ovn-controller` keep the old flows while it computes
-/// new ones. Releases from 25.09 on ignore it and wait as long as necessary.
-const WAIT_BEFORE_CLEAR_KEY: &str = "ovn-ofctrl-wait-before-clear";
-const WAIT_BEFORE_CLEAR_MS: &str = "8000";
+/// The `external_ids` key that makes a new `ovn-controller` leave the old flows in place for that
+/// many milliseconds, or until the key is removed (`run_S_WAIT_BEFORE_CLEAR` in
+/// `controller/ofctrl.c`). Releases from 25.09 on ignore it, and wait as long as necessary.
+pub const WAIT_BEFORE_CLEAR_KEY: &str = "ovn-ofctrl-wait-before-clear";
+/// The longest time that a new `ovn-controller` gets to compute its flows. The odd millisecond
+/// tells our value of [`WAIT_BEFORE_CLEAR_KEY`] from that of an administrator.
+pub const MAX_COMPUTATION_TIME: Duration = Duration::from_millis(300_001);
 
-/// The key in the integration bridge's `external_ids` under which `ovn-controller` reports the
-/// Southbound `nb_cfg` whose flows are installed. It writes the key only while no Southbound
-/// request is pending, and rewrites it if the value differs.
-///
-/// This alone does not prove that the flows are complete: during a Southbound update,
-/// `ovn-controller` may defer its work and report the number one iteration early.
-const NB_CFG_KEY: &str = "ovn-nb-cfg";
-/// The value that means "not reported", also to `ovn-controller`.
-const NB_CFG_UNSET: &str = "0";
+/// The cookie of the flow that marks the others as restored. OVN's own cookies have 32 bits.
+pub const MARKER_COOKIE: u64 = u64::from_be_bytes(*b"restored");
 
 fn external_id<'a>(row: &'a Row, key: &str) -> Option<&'a str> {
     row.map_entry("external_ids", key).ok().flatten()
@@ -63,7 +60,7 @@ pub fn integration_bridge(settings: &Row) -> &str {
 /// Fetches the `Open_vSwitch` row and, if it exists, the integration bridge's row.
 async fn fetch_rows(dirs: &RunDirs) -> Result<(Row, Option<Row>), AppctlError> {
     let settings = Operation::select("Open_vSwitch", vec![], &["external_ids"]);
-    let bridges = Operation::select("Bridge", vec![], &["name", "datapath_type", "external_ids"]);
+    let bridges = Operation::select("Bridge", vec![], &["name", "datapath_type"]);
     let outcomes = transact(&dirs.db_socket(), &[settings, bridges], QUERY_TIMEOUT).await?;
 
     let mut tables = outcomes.iter().map(Outcome::rows);
@@ -81,6 +78,24 @@ async fn fetch_rows(dirs: &RunDirs) -> Result<(Row, Option<Row>), AppctlError> {
         .cloned();
 
     Ok((settings, bridge))
+}
+
+/// Fetches the name of the integration bridge.
+pub async fn fetch_integration_bridge(dirs: &RunDirs) -> Result<String, AppctlError> {
+    let (settings, _) = fetch_rows(dirs).await?;
+    Ok(integration_bridge(&settings).to_owned())
+}
+
+/// Fetches the `external_ids:iface-id` of each interface that has one, by the interface's name.
+pub async fn fetch_logical_ports(dirs: &RunDirs) -> Result<BTreeMap<String, String>, AppctlError> {
+    let query = Operation::select("Interface", vec![], &["name", "external_ids"]);
+    let outcomes = transact(&dirs.db_socket(), &[query], QUERY_TIMEOUT).await?;
+
+    let ports = outcomes.iter().flat_map(Outcome::rows).filter_map(|row| {
+        let name = row.text("name").ok()?;
+        Some((name.to_owned(), external_id(row, "iface-id")?.to_owned()))
+    });
+    Ok(ports.collect())
 }
 
 async fn mutate_settings(dirs: &RunDirs, mutations: Vec<Mutation>) -> Result<(), AppctlError> {
@@ -156,7 +171,7 @@ async fn ofctl(dirs: &RunDirs, arguments: &[&str], timeout: Duration) -> Result<
 ///
 /// `ovn-controller` always has a few flows per port and tunnel there, and a new instance clears all
 /// tables at once. The age therefore shows which instance installed the flows, at a cost that does
-/// not depend on the size of the other tables.
+/// not depend on the size of the other tables. Restored flows have the age [`Duration::MAX`].
 pub async fn fetch_oldest_flow_age(
     dirs: &RunDirs,
     bridge: &str,
@@ -180,6 +195,9 @@ fn is_ovn_flow(flow: &str) -> bool {
 }
 
 pub(super) fn parse_oldest_flow_age(text: &str) -> Option<Duration> {
+    if text.contains(&format!("cookie={MARKER_COOKIE:#x},")) {
+        return Some(Duration::MAX);
+    }
     let flows = text.lines().filter(|flow| is_ovn_flow(flow));
     let ages = flows.filter_map(|flow| {
         let (_, rest) = flow.split_once("duration=")?;
@@ -198,79 +216,34 @@ pub async fn fetch_max_meters(dirs: &RunDirs, bridge: &str) -> Result<Option<u32
     Ok(words.find_map(|word| word.strip_prefix("max_meter:")?.parse().ok()))
 }
 
-/// Makes the next `ovn-controller` keep the old flows until it has computed new ones.
-///
-/// Does nothing if there are no flows to keep, or if an administrator has set a value.
-pub async fn set_wait_before_clear(dirs: &RunDirs) -> Result<(), AppctlError> {
-    let (settings, _) = fetch_rows(dirs).await?;
-    if external_id(&settings, WAIT_BEFORE_CLEAR_KEY).is_some() {
-        return Ok(());
-    }
-
+/// Whether the integration bridge has OVN's flows, or that cannot be ruled out.
+pub async fn may_have_flows(dirs: &RunDirs) -> Result<bool, AppctlError> {
+    let bridge = fetch_integration_bridge(dirs).await?;
     // `Failed` means that the bridge does not exist yet. Other errors, such as a timeout of a busy
     // ovs-vswitchd, do not imply that there are no flows.
-    if let Ok(None) | Err(RunError::Failed { .. }) =
-        fetch_oldest_flow_age(dirs, integration_bridge(&settings)).await
-    {
-        return Ok(());
-    }
+    let age = fetch_oldest_flow_age(dirs, &bridge).await;
+    Ok(!matches!(age, Ok(None) | Err(RunError::Failed { .. })))
+}
 
-    let entry = Datum::map([(WAIT_BEFORE_CLEAR_KEY, WAIT_BEFORE_CLEAR_MS)]);
-    let insert = Mutation::insert("external_ids", entry);
+/// Our value of [`WAIT_BEFORE_CLEAR_KEY`].
+pub fn wait_before_clear_value() -> String {
+    MAX_COMPUTATION_TIME.as_millis().to_string()
+}
+
+fn wait_before_clear_entry() -> Datum {
+    Datum::map([(WAIT_BEFORE_CLEAR_KEY, wait_before_clear_value().as_str())])
+}
+
+/// Sets `ovn-ofctrl-wait-before-clear`, unless an administrator has set a value.
+pub async fn set_wait_before_clear(dirs: &RunDirs) -> Result<(), AppctlError> {
+    let insert = Mutation::insert("external_ids", wait_before_clear_entry());
     mutate_settings(dirs, vec![insert]).await
 }
 
 /// Removes `ovn-ofctrl-wait-before-clear` if it has our value.
-///
-/// Call this before `ovs-vswitchd` starts with empty tables, which a running `ovn-controller`
-/// should fill immediately. Releases before 23.06.4, 23.09.4 and 24.03.2 would wait again.
 pub async fn remove_wait_before_clear(dirs: &RunDirs) -> Result<(), AppctlError> {
-    let entry = Datum::map([(WAIT_BEFORE_CLEAR_KEY, WAIT_BEFORE_CLEAR_MS)]);
-    let delete = Mutation::delete("external_ids", entry);
+    let delete = Mutation::delete("external_ids", wait_before_clear_entry());
     mutate_settings(dirs, vec![delete]).await
-}
-
-/// Resets the reported `nb_cfg` before `ovn-controller` starts, so that its predecessor's report is
-/// not mistaken for its own.
-///
-/// Does nothing if no value was ever reported: `nb_cfg` is then unused, and no report will come.
-pub async fn reset_nb_cfg(dirs: &RunDirs) -> Result<(), AppctlError> {
-    let (_, bridge) = fetch_rows(dirs).await?;
-    let Some(reported) = bridge
-        .as_ref()
-        .and_then(|bridge| external_id(bridge, NB_CFG_KEY))
-    else {
-        return Ok(());
-    };
-
-    let has_report = vec![Condition::includes(
-        "external_ids",
-        Datum::map([(NB_CFG_KEY, reported)]),
-    )];
-    let insert_unset = Mutation::insert("external_ids", Datum::map([(NB_CFG_KEY, NB_CFG_UNSET)]));
-    let reset = Operation::mutate(
-        "Bridge",
-        has_report,
-        vec![Mutation::delete("external_ids", NB_CFG_KEY), insert_unset],
-    );
-    transact(&dirs.db_socket(), &[reset], QUERY_TIMEOUT)
-        .await
-        .map(drop)
-}
-
-/// Whether a new `ovn-controller` has yet to report `nb_cfg`.
-pub async fn is_nb_cfg_pending(database: &Client, timeout: Duration) -> Result<bool, ClientError> {
-    // Only the integration bridge has this key.
-    let outcomes = database
-        .transact(
-            &[Operation::select("Bridge", vec![], &["external_ids"])],
-            timeout,
-        )
-        .await?;
-    Ok(outcomes
-        .iter()
-        .flat_map(Outcome::rows)
-        .any(|row| external_id(row, NB_CFG_KEY) == Some(NB_CFG_UNSET)))
 }
 
 #[cfg(test)]

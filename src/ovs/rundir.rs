@@ -62,6 +62,11 @@ impl RunDirs {
         format!("unix:{}", self.db_socket().display())
     }
 
+    /// The OpenFlow management socket of a bridge.
+    pub fn openflow_socket(&self, bridge: &str) -> PathBuf {
+        self.ovs.join(format!("{bridge}.mgmt"))
+    }
+
     /// The database file with symbolic links resolved. Debian's package, for example, links from
     /// `/etc/openvswitch` to `/var/lib/openvswitch`.
     pub fn conf_db(&self) -> PathBuf {

@@ -312,6 +312,7 @@ impl Fixture {
         let wrapper = DaemonCommand::new("ovn-controller-hook", "env", &self.world.node(NODE).dir);
         let start = self.hook(wrapper, "pod-ovn", &["start", "ovn-controller", "--"]);
         start
+            .timers(&self.world.timers)
             .args(self.world.central.client.ovs_arguments())
             .start()
     }

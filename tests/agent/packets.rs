@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::fixture::{Fixture, NODE};
 use test_support::daemon::run;
 use test_support::proxy::ProxyMode;
+use test_support::timers::IDLE_PERIOD;
 use test_support::world::DEFAULT_TIMEOUT;
 use test_support::{poll_steadily_until, poll_until};
 
@@ -90,15 +91,10 @@ fn count_completed_starts(fixture: &Fixture) -> usize {
 
 #[test]
 fn slow_southbound_loses_no_packets() {
-    let fixture = Fixture::applied_with_northd("agent-new");
+    let mut fixture = Fixture::applied_with_northd("agent-new");
+    fixture.world.use_default_timer(IDLE_PERIOD);
     let node = fixture.world.node(NODE);
     let _datapath = fixture.start_vswitchd_as_pid_1(&fixture.pod_uid());
-
-    // With a non-zero nb_cfg, ovn-controller reports when it has caught up.
-    fixture
-        .world
-        .central
-        .nbctl(&["set", "NB_Global", ".", "nb_cfg=7"]);
 
     let mut controller = fixture.start_ovn_controller();
     poll_until("br-int exists", DEFAULT_TIMEOUT, || {
@@ -121,26 +117,15 @@ fn slow_southbound_loses_no_packets() {
         }
     });
 
-    // The database below needs about as long as the default wait, so follow `docs/operator/rollouts.md`.
-    fixture.set_external_ids(&["ovn-ofctrl-wait-before-clear=20000"]);
     let before = count_completed_starts(&fixture);
     controller.terminate(Duration::from_secs(15));
     let southbound = &fixture.world.central.southbound;
-    southbound.set_proxy_mode(ProxyMode::Stalled);
+    southbound.set_proxy_mode(ProxyMode::Slow(Duration::from_secs(1)));
     let controller = fixture.start_ovn_controller();
     let mut connections = 0;
     let mut sent = 0;
-    let mut last_response = Instant::now();
     let earlier = workloads.arrived()[&0];
     poll_steadily_until("the flows are installed", DEFAULT_TIMEOUT, || {
-        // Allow one request and response at a time, slower than the agent's stable period.
-        let connected = controller.log().contains(": connected");
-        if last_response.elapsed() > Duration::from_millis(if connected { 2000 } else { 50 }) {
-            southbound.set_proxy_mode(ProxyMode::Open);
-            std::thread::sleep(Duration::from_millis(2));
-            southbound.set_proxy_mode(ProxyMode::Stalled);
-            last_response = Instant::now();
-        }
         connections += 1;
         workloads.send(connections);
         workloads.send(0);
@@ -152,15 +137,6 @@ fn slow_southbound_loses_no_packets() {
         }
     });
 
-    southbound.set_proxy_mode(ProxyMode::Open);
-    let reported = node.vsctl(&[
-        "--if-exists",
-        "get",
-        "bridge",
-        "br-int",
-        "external_ids:ovn-nb-cfg",
-    ]);
-    assert_eq!(reported.trim(), "\"7\"");
     let arrived = workloads.arrived();
     assert_eq!(
         arrived[&0] - earlier,
@@ -168,27 +144,6 @@ fn slow_southbound_loses_no_packets() {
         "packets of an established connection"
     );
 
-    // Connections that started while the flow tables were incomplete. Only the last few are
-    // retried, because each packet starts a process.
-    let mut waiting: Vec<u16> = (1..=connections)
-        .rev()
-        .filter(|new| !arrived.contains_key(new))
-        .collect();
-    println!(
-        "{} of {connections} new connections hit incomplete flow tables",
-        waiting.len()
-    );
-    waiting.truncate(3);
-    poll_until("new connections work", DEFAULT_TIMEOUT, || {
-        waiting
-            .iter()
-            .for_each(|connection| workloads.send(*connection));
-        let arrived = workloads.arrived();
-        waiting.retain(|connection| !arrived.contains_key(connection));
-        if waiting.is_empty() {
-            Ok(())
-        } else {
-            Err(format!("{waiting:?}"))
-        }
-    });
+    let lost = (1..=connections).filter(|new| !arrived.contains_key(new));
+    assert_eq!(Vec::from_iter(lost), [0_u16; 0], "new connections");
 }

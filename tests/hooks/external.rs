@@ -15,7 +15,7 @@ use super::node::{
 use super::warm_restart::flag;
 
 const DATABASE: &str = "ovsdb-server $OVS_DBDIR/conf.db --remote=punix:db.sock --pidfile";
-const SWITCH: &str = "ovs-vswitchd --pidfile --enable-dummy=system --disable-system";
+pub const SWITCH: &str = "ovs-vswitchd --pidfile --enable-dummy=system --disable-system";
 /// Longer than the timeout of any single query.
 const BUSY_PERIOD: Duration = Duration::from_secs(4);
 const IS_SET: &str = "\"true\"";
@@ -26,7 +26,7 @@ fn database_script() -> String {
 }
 
 /// Starts `ovsdb-server` as PID 1, with the database of a node that has run before.
-fn start_database(node: &Node) -> Container {
+pub fn start_database(node: &Node) -> Container {
     let database = node.pod("theirs").run_as_pid_1(&database_script());
     node.configure("unix:/nonexistent");
     node.vsctl("--no-wait add-br br-int -- add-br br-ex");
@@ -48,7 +48,7 @@ fn lock_hook_of_switch(node: &Node) -> File {
     file
 }
 
-fn start_switch(node: &Node, script: &str, timers: &[Timer]) -> Container {
+pub fn start_switch(node: &Node, script: &str, timers: &[Timer]) -> Container {
     let script = script.replace("SWITCH", SWITCH);
     let container = node.pod("theirs").start_external(VSWITCHD, &script, timers);
     node.wait_for_bridges();
@@ -61,7 +61,7 @@ fn spawn_pre_stop(node: &Node, daemon: &str) -> Container {
 }
 
 #[track_caller]
-fn pre_stop(node: &Node, daemon: &str) {
+pub fn pre_stop(node: &Node, daemon: &str) {
     let mut hook = spawn_pre_stop(node, daemon);
     assert_eq!(hook.exit_code(), 0, "{}", hook.log());
     wait_for_exit(node, daemon);
@@ -72,12 +72,12 @@ fn wait_for_exit(node: &Node, daemon: &str) {
     wait_until("the daemon has exited", || !node.pid_file(daemon).exists());
 }
 
-fn appctl(node: &Node, arguments: &[&str]) -> String {
+pub fn appctl(node: &Node, arguments: &[&str]) -> String {
     let mut command = Command::new("ovs-appctl");
     run(command.env("OVS_RUNDIR", node.path("ovs")).args(arguments))
 }
 
-fn ofctl(node: &Node, arguments: &[&str]) -> String {
+pub fn ofctl(node: &Node, arguments: &[&str]) -> String {
     let mut command = Command::new("ovs-ofctl");
     run(command.env("OVS_RUNDIR", node.path("ovs")).args(arguments))
 }

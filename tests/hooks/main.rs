@@ -12,6 +12,7 @@
 
 mod chassis;
 mod external;
+mod integration_bridge;
 mod migration;
 mod node;
 mod openflow;

@@ -1,13 +1,13 @@
 //! Restarts that preserve the kernel's flows, and the watchdog that ends them without an agent.
 
 use std::fs::File;
-use std::process::{Command, Stdio};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use test_support::timers::Timer;
 
-use super::node::{CONTROLLER, Container, Node, OVSDB, Pod, VSWITCHD, kill_process, wait_until};
+use super::external::ofctl;
+use super::node::{CONTROLLER, Node, OVSDB, Pod, VSWITCHD, kill_process, wait_until};
 
 /// Long enough for a test to observe the flag.
 const SHORT_WATCHDOG: Timer = Timer::new("WATCHDOG_TIMEOUT", 4000);
@@ -34,16 +34,6 @@ fn run_controller(node: &Node, pod: &Pod<'_>) -> String {
     value
 }
 
-/// Kills and restarts `ovs-vswitchd`. Returns [`WAIT_BEFORE_CLEAR`] afterwards.
-fn restart_vswitchd(node: &Node, pod: &Pod<'_>, container: &mut Container) -> String {
-    kill_process(node.pid(VSWITCHD));
-    assert_eq!(container.exit_code(), 137);
-
-    *container = pod.start_with_timers(VSWITCHD, &[Timer::new("WATCHDOG_TIMEOUT", 1000)]);
-    wait_until("ovs-vswitchd is back", || node.pid(VSWITCHD).is_some());
-    get(node, "open_vswitch .", WAIT_BEFORE_CLEAR)
-}
-
 /// Returns the timestamp in the daemon's warm restart state.
 fn phase_start_ms(node: &Node, daemon: &str) -> u64 {
     let state = restart_state(node, daemon);
@@ -59,13 +49,7 @@ pub fn restart_state(node: &Node, daemon: &str) -> String {
 fn fill_bridge(node: &Node) {
     node.vsctl("--may-exist add-br br-int -- set bridge br-int fail-mode=secure");
     node.wait_for_bridges();
-    let added = Command::new("ovs-ofctl")
-        .env("OVS_RUNDIR", node.path("ovs"))
-        .args(["add-flow", "br-int", "priority=0,actions=drop"])
-        .stdin(Stdio::null())
-        .status()
-        .unwrap();
-    assert!(added.success());
+    ofctl(node, &["add-flow", "br-int", "priority=0,actions=drop"]);
 }
 
 #[test]
@@ -153,33 +137,25 @@ fn stop_waits_for_flow_install() {
 fn controller_start_keeps_old_flows() {
     let node = Node::new();
     let pod = node.pod("pod-a");
-    let mut ovs = pod.start_ovs();
+    let _ovs = pod.start_ovs();
 
     // The first start of a node has nothing to wait for.
     assert_eq!(run_controller(&node, &pod), "");
     fill_bridge(&node);
 
-    // A start resets the sequence number that the previous ovn-controller reported.
-    node.vsctl("set bridge br-int external_ids:ovn-nb-cfg=7");
-    assert_eq!(run_controller(&node, &pod), "\"8000\"");
-    assert_eq!(
-        get(&node, "bridge br-int", "external_ids:ovn-nb-cfg"),
-        "\"0\""
-    );
+    assert_eq!(run_controller(&node, &pod), "\"300001\"");
 
-    // A new ovs-vswitchd has empty tables, which ovn-controller must fill without delay.
-    assert_eq!(restart_vswitchd(&node, &pod, &mut ovs[1]), "");
-    pod.wait_until_ready(VSWITCHD);
+    // A value that a killed container has left does not delay the filling of empty tables.
+    ofctl(&node, &["del-flows", "br-int"]);
+    assert_eq!(run_controller(&node, &pod), "");
 
-    // An administrator's value is kept. If the CMS does not use nb_cfg, none is written.
-    fill_bridge(&node);
-    node.vsctl("remove bridge br-int external_ids ovn-nb-cfg");
+    // An administrator's value is kept.
     node.vsctl(&format!(
         "--no-wait set open_vswitch . {WAIT_BEFORE_CLEAR}=20000"
     ));
     assert_eq!(run_controller(&node, &pod), "\"20000\"");
-    assert_eq!(get(&node, "bridge br-int", "external_ids:ovn-nb-cfg"), "");
-    assert_eq!(restart_vswitchd(&node, &pod, &mut ovs[1]), "\"20000\"");
+    fill_bridge(&node);
+    assert_eq!(run_controller(&node, &pod), "\"20000\"");
 }
 
 #[test]

@@ -52,9 +52,9 @@ const AGENT_ORDER: &[&str] = &[
     "stop_requests",
     "transfers",
     "decide",
+    "baseline",
     "configurator",
     "metrics",
-    "readiness",
     "report",
     "reconcile",
 ];

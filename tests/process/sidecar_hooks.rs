@@ -5,14 +5,18 @@ use std::process::Command;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use rstest::rstest;
+use serde_json::json;
 use test_support::daemon::{Daemon, run};
 use test_support::kube_api::POD;
-use test_support::timers::Timer;
+use test_support::timers::{CLAIM_TIMEOUT, Timer};
 use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT};
 use test_support::{logs, poll_until, poll_until_true};
 
-use crate::gateways::{bind_port, has_gateway_flag, wait_for_message};
-use crate::make_before_break::wait_lowered;
+use crate::cli::{assert_command, assert_exit, spawn_in_namespace};
+use crate::gateways::{
+    bind_port, connect_to_physnet1, has_gateway_flag, patch_spec, wait_for_message,
+};
+use crate::make_before_break::{priorities, wait_lowered, wait_restored};
 use crate::sidecar::{Cloud, ID, NODE};
 
 /// A gateway that the test stands in for.
@@ -55,6 +59,39 @@ impl Cloud {
         assert!(hook.wait(DEFAULT_TIMEOUT).success(), "{}", hook.log());
         assert!(self.vswitchd.wait(DEFAULT_TIMEOUT).success());
         self.vswitchd.log()
+    }
+
+    /// Starts the agent of a new pod, whose template runs these `ovs-vsctl` commands.
+    fn replace_pod(&mut self, uid: &str, commands: &str) {
+        let node = self.world.node_mut(NODE);
+        node.agent = None;
+        node.vsctl(&Vec::from_iter(
+            ["init", "--"]
+                .into_iter()
+                .chain(commands.split_whitespace()),
+        ));
+        let agent = self.world.agent_command(&self.pod).arg("--external");
+        self.world.node_mut(NODE).agent = Some(agent.env("POD_UID", uid).start());
+    }
+
+    fn list_physnet1(&self) {
+        let mapping = json!({"physicalNetwork": "physnet1", "bridge": "br-ex"});
+        patch_spec(&self.world, json!({"bridgeMappings": [mapping]}));
+    }
+
+    /// Waits until the agent has recorded a baseline for which `is_current` holds.
+    #[track_caller]
+    fn wait_for_baseline(&self, is_current: fn(&str) -> bool) {
+        let file = self.world.node(NODE).run_dir.join("baseline");
+        poll_until("the baseline", DEFAULT_TIMEOUT, || {
+            let text = std::fs::read_to_string(&file).unwrap_or_default();
+            is_current(&text).then_some(()).ok_or(text)
+        });
+    }
+
+    fn map_physnet1(&self, id: &str) {
+        let mapping = "other_config:ovn-bridge-mappings=\"physnet1:br-ex\"";
+        self.world.central.sbctl(&["set", "chassis", id, mapping]);
     }
 
     #[track_caller]
@@ -102,6 +139,11 @@ fn daemons_run_until_the_port_has_left(#[case] keeps_label: bool) {
     assert!(controller_hook.wait(DEFAULT_TIMEOUT).success());
     let world = &cloud.world;
     assert_eq!(has_gateway_flag(world, NODE), keeps_label);
+    let agent = world.node(NODE).agent.as_ref().unwrap();
+    assert!(
+        agent.log().contains("recomputes its flows"),
+        "the next pod restores them"
+    );
     let lifecycle = &world.chassis_node(NODE).unwrap()["status"]["lifecycle"];
     assert!(lifecycle["holdDown"].is_null(), "a deletion is no failure");
 }
@@ -191,7 +233,107 @@ fn pod_becomes_ready_once_and_stays_ready() {
     cloud.start_agent();
     cloud.wait_for_readiness("200");
 
-    let next_pod = cloud.world.agent_command(&cloud.pod).arg("--external");
-    cloud.world.node_mut(NODE).agent = Some(next_pod.env("POD_UID", "next").start());
+    cloud.replace_pod("next", "");
     cloud.wait_for_readiness("not connected to the Southbound database\n503");
+}
+
+#[test]
+fn new_pod_is_ready_once_everything_works_again() {
+    let map = |network| format!("set open . external_ids:ovn-bridge-mappings={network}:br-ex");
+    let has_uplink = |baseline: &str| baseline.contains(r#""hasUplink":true"#);
+    let mut cloud = Cloud::new();
+    cloud.install("chassis");
+    cloud.list_physnet1();
+    let uplink = "add-br br-ex -- add-port br-ex eth1 -- set interface eth1 type=dummy";
+    cloud.replace_pod("first", &format!("{uplink} -- {}", map("physnet1")));
+    cloud.world.wait_gateway(NODE);
+    cloud.wait_for_baseline(has_uplink);
+
+    cloud.replace_pod("typo", &map("physnet"));
+    let loss = "physnet1:br-ex is no longer in ovn-bridge-mappings";
+    cloud.wait_node_condition("ControllerReady", &["False", "Regression", loss]);
+    cloud.wait_for_readiness("on the node\n503");
+    assert_command(&cloud.world, "status", 1, &[loss]);
+
+    cloud.replace_pod(
+        "second-typo",
+        &format!("del-port eth1 -- {}", map("physnet1")),
+    );
+    cloud.wait_node_condition("ControllerReady", &["physnet1 lost its uplink"]);
+    cloud.replace_pod(
+        "undone",
+        "add-port br-ex eth1 -- set interface eth1 type=dummy",
+    );
+    cloud.wait_for_readiness("200");
+
+    cloud.replace_pod("intended", "del-port eth1");
+    cloud.wait_node_condition("ControllerReady", &["physnet1 lost its uplink"]);
+    std::fs::remove_file(cloud.world.node(NODE).run_dir.join("baseline")).unwrap();
+    cloud.wait_for_readiness("200");
+
+    cloud.wait_for_baseline(|baseline| baseline.contains(r#""hasUplink":false"#));
+    cloud.replace_pod("old-fault", "");
+    cloud.wait_for_readiness("200");
+}
+
+#[test]
+fn port_leaves_a_gateway_without_its_network_until_that_is_mapped() {
+    let cloud = Cloud::with_successor();
+    let world = &cloud.world;
+    connect_to_physnet1(world);
+    cloud.map_physnet1(OTHER);
+
+    let cause = "its ovn-bridge-mappings lack physical network physnet1";
+    wait_lowered(world, ID);
+    wait_for_message(world, NODE, &["has stopped forwarding", cause]);
+    bind_port(world, "lr0-p0", OTHER);
+
+    wait_for_message(world, NODE, &["do not move for now", cause]);
+    assert_eq!(priorities(world, ID), [0]);
+    cloud.map_physnet1(ID);
+    wait_restored(world, ID, &[9]);
+}
+
+#[test]
+fn port_that_no_gateway_can_serve_is_reported() {
+    let mut cloud = Cloud::with_successor();
+    cloud.world.use_timer(CLAIM_TIMEOUT);
+    cloud.world.restart_controller();
+    connect_to_physnet1(&cloud.world);
+    cloud.list_physnet1();
+
+    let world = &cloud.world;
+    world.wait_condition_message("GatewaysReady", "False", "PortsUnavailable", &["lr0-p0"]);
+    assert_eq!(priorities(world, ID), [9]);
+}
+
+#[test]
+fn other_ports_return_to_a_gateway_that_lacks_one_network() {
+    let cloud = Cloud::with_successor();
+    let world = &cloud.world;
+    world.seed_gateway_ports("lr1", 1, &[(ID, 8), (OTHER, 6)]);
+    bind_port(world, "lr1-p0", ID);
+    let park = spawn_in_namespace(world, &format!("park {NODE}"));
+    let wait_for_priorities = |expected: [i64; 2]| {
+        poll_until("the priorities", DEFAULT_TIMEOUT, || {
+            let mut actual = priorities(world, ID);
+            actual.sort();
+            (actual == expected)
+                .then_some(())
+                .ok_or(format!("{actual:?}"))
+        });
+    };
+    wait_for_priorities([0, 8]);
+    bind_port(world, "lr0-p0", OTHER);
+    wait_for_priorities([0, 0]);
+    bind_port(world, "lr1-p0", OTHER);
+    assert_exit(park, 0, &["parked"]);
+
+    connect_to_physnet1(world);
+    cloud.map_physnet1(OTHER);
+    let unpark = spawn_in_namespace(world, &format!("unpark {NODE}"));
+    wait_for_priorities([0, 8]);
+    bind_port(world, "lr1-p0", ID);
+    assert_exit(unpark, 1, &["lack physical network physnet1"]);
+    wait_for_priorities([0, 8]);
 }

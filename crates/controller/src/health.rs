@@ -264,11 +264,14 @@ impl<'a> Evidence<'a> {
         condition.filter(|condition| condition.status != "True")
     }
 
-    /// The failures that keep changes from reaching the datapath. A broken interface does not.
+    /// The failures that keep changes from reaching the datapath. A broken interface does not, nor
+    /// does a regression.
     fn daemon_failures(&self) -> impl Iterator<Item = &'a Condition> {
         let failures = [self.failure(OVS_READY), self.failure(CONTROLLER_READY)];
         let failures = failures.into_iter().flatten();
-        failures.filter(|failure| !NodeReason::InterfaceError.matches(failure))
+        failures.filter(|failure| {
+            !NodeReason::InterfaceError.matches(failure) && !NodeReason::Regression.matches(failure)
+        })
     }
 
     fn age(&self, since: Timestamp) -> Duration {
@@ -356,6 +359,11 @@ impl<'a> Evidence<'a> {
                 // database, or with a broken bridge.
                 _ => Answer::Unknown(quote(failure)),
             };
+        }
+        if let Some(failure) = self.failure(CONTROLLER_READY)
+            && NodeReason::Regression.matches(failure)
+        {
+            return Answer::Unknown(quote(failure));
         }
         match self.chassis_node.condition(TUNNELS_READY) {
             Some(tunnels) if NodeReason::BFDSessionsLost.matches(tunnels) => {

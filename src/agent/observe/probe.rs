@@ -17,7 +17,7 @@ use super::host::{Address, read_addresses, read_conntrack, read_missing_modules}
 use super::workloads::Workloads;
 use crate::host::daemon::Daemon;
 use crate::host::node::LocalNode;
-use crate::ovs::appctl::{AppctlError, OpenFlowCounts, fetch_openflow_counts};
+use crate::ovs::appctl::{AppctlError, ControllerUsage, OpenFlowCounts, fetch_openflow_counts};
 use crate::ovs::datapath::fetch_max_meters;
 use crate::ovs::rundir::RunDirs;
 
@@ -68,6 +68,9 @@ pub struct Probes {
     pub ovn_controller: Result<String, ProbeError>,
     /// The version of the running `ovn-controller`.
     pub ovn_version: Option<String>,
+    /// Whether a logical switch or router is local to the node. `None` until the running
+    /// `ovn-controller` has installed flows.
+    pub has_datapaths: Option<bool>,
     /// Tunnels that forwarded before the last restart of `ovs-vswitchd` and whose BFD sessions are
     /// not up yet.
     pub pending_tunnels: Vec<String>,
@@ -98,6 +101,7 @@ impl Default for Probes {
             vswitchd: Err(ProbeError::NotProbed),
             ovn_controller: Err(ProbeError::NotProbed),
             ovn_version: None,
+            has_datapaths: None,
             pending_tunnels: Vec::new(),
             openflow_error: None,
             addresses: Vec::new(),
@@ -125,6 +129,7 @@ impl Probes {
     fn is_healthy(&self) -> bool {
         self.vswitchd.is_ok()
             && self.ovn_controller.as_deref() == Ok("connected")
+            && self.has_datapaths.is_some()
             && self.pending_tunnels.is_empty()
     }
 
@@ -215,10 +220,11 @@ pub async fn count_workloads(
 
 async fn query_daemons(node: &LocalNode, probes: &mut Probes) {
     let dirs = &node.dirs;
-    let (vswitchd, status, ovn_version, pending_tunnels, openflow) = tokio::join!(
+    let (vswitchd, status, ovn_version, usage, pending_tunnels, openflow) = tokio::join!(
         query_version(Daemon::OvsVswitchd, dirs),
         query(Daemon::OvnController, dirs, "connection-status"),
         query_version(Daemon::OvnController, dirs),
+        query(Daemon::OvnController, dirs, "memory/show"),
         node.fetch_pending_tunnels(),
         query_openflow(dirs, probes)
     );
@@ -226,6 +232,8 @@ async fn query_daemons(node: &LocalNode, probes: &mut Probes) {
     probes.vswitchd = vswitchd;
     probes.ovn_controller = status;
     probes.ovn_version = ovn_version.ok();
+    let usage = ControllerUsage::parse(&usage.unwrap_or_default());
+    probes.has_datapaths = usage.has_installed.then_some(usage.has_datapaths);
     probes.pending_tunnels = pending_tunnels;
     probes.openflow = openflow;
 }
@@ -249,7 +257,7 @@ async fn query_meters(node: &LocalNode, view: &View, probes: &Probes) -> Option<
         return None;
     }
     let bridge = read_settings(view)?.integration_bridge;
-    let socket = std::fs::metadata(node.dirs.ovs.join(format!("{bridge}.mgmt"))).ok()?;
+    let socket = std::fs::metadata(node.dirs.openflow_socket(&bridge)).ok()?;
     let started_at = socket.modified().ok()?;
     if let Some(known) = probes.meters.filter(|known| known.started_at == started_at) {
         return Some(known);

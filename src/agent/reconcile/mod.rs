@@ -13,13 +13,13 @@ use ovn_chassis_conntrack::Identity;
 use ovn_chassis_ovsdb::View;
 use ovn_chassis_runtime::k8s::watch::{OnMissingKind, watch_into_cache};
 use ovn_chassis_runtime::k8s::{Cache, ObjectKey, unreadable_fields};
-use ovn_chassis_runtime::ops::Health;
 use ovn_chassis_runtime::ops::one_thread::sleep_until;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::announcements::announce_arrivals;
 use super::args::AgentArgs;
+use super::baseline::readiness::Readiness;
 use super::configurator::Configurator;
 use super::decide::{Inputs, Report};
 use super::gateway_probe::history::{GatewayProbeResults, Target};
@@ -30,7 +30,6 @@ use super::observe::host::read_addresses;
 use super::observe::links::{LinkMonitor, Links};
 use super::observe::probe::{ProbeError, Probes, count_workloads, probe_daemons};
 use super::observe::snapshot::{DatabaseError, Snapshot};
-use super::readiness::become_ready;
 use super::report::{log_transitions, sync_status};
 use super::restart::{Restarts, complete_restarts};
 use super::stop_requests::relay_stop_requests;
@@ -43,6 +42,8 @@ use crate::ovs::vsctl::DatabaseChange;
 
 /// How long the first reconcile waits for probe results.
 const FIRST_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a pod that is not ready is compared with its baseline, which the user may delete.
+const READINESS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Watches and reconciles the node until the caller drops the future.
 pub async fn run<C: Configurator>(
@@ -50,7 +51,7 @@ pub async fn run<C: Configurator>(
     client: Client,
     node: &LocalNode,
     node_lock: &NodeLock,
-    health: &Health,
+    readiness: Option<&mut Readiness>,
     metrics: &AgentMetrics,
 ) -> anyhow::Result<Infallible> {
     let (database, view) = monitor_database(&node.dirs).await?;
@@ -89,6 +90,7 @@ pub async fn run<C: Configurator>(
         args,
         node,
         node_lock,
+        readiness,
         metrics,
         key: key.clone(),
         cache: &cache,
@@ -133,7 +135,6 @@ pub async fn run<C: Configurator>(
     let stop_task = relay_stop_requests(node, &key, &cache, changed, &publish_stop);
     let changed = chassis_node_changed.clone();
     let announce_task = announce_arrivals(&node.dirs, &key, &cache, changed, view.clone());
-    let ready_task = become_ready(node, &args.pod_uid, view.clone(), reports.clone(), health);
     let gateway_probe_task = probe_networks(gateway_probe_targets, &publish_results);
     let status_task = sync_status(
         api,
@@ -147,7 +148,7 @@ pub async fn run<C: Configurator>(
     let daemon_probe_task =
         probe_daemons(node, view.clone(), restarts, is_frequent, &publish_probes);
     let workload_task = count_workloads(&database, view.clone(), &publish_probes);
-    let restart_task = complete_restarts(&database, view, node, node_lock, restart_steps);
+    let restart_task = complete_restarts(view, node, node_lock, restart_steps);
 
     tokio::select! {
         never = watch_task => match never {},
@@ -155,7 +156,6 @@ pub async fn run<C: Configurator>(
         never = sync_task => match never {},
         never = stop_task => match never {},
         never = announce_task => match never {},
-        never = ready_task => match never {},
         result = transfers.run() => result,
         never = gateway_probe_task => match never {},
         never = daemon_probe_task => match never {},
@@ -172,6 +172,8 @@ struct Reconciler<'a, C> {
     node: &'a LocalNode,
     /// The agent writes only while its pod holds this node lock.
     node_lock: &'a NodeLock,
+    /// `None` in the operator's pods, which have probes of their own.
+    readiness: Option<&'a mut Readiness>,
     metrics: &'a AgentMetrics,
     key: ObjectKey,
     cache: &'a Cache<OVNChassisNode>,
@@ -264,6 +266,7 @@ impl<C: Configurator> Reconciler<'_, C> {
 
         let mut decision = self.configurator.decide(&self.inputs);
         decision.report.status.observed_sync_generation = observed_sync_generation;
+        let readiness_due_at = self.update_readiness(&mut decision.report, now);
         self.publish_new_failure(&decision.report);
         let write_due_at = self.execute(decision, now).await;
 
@@ -271,6 +274,7 @@ impl<C: Configurator> Reconciler<'_, C> {
             health_due_at,
             networks_due_at,
             problems_due_at,
+            readiness_due_at,
             write_due_at,
         ];
         Ok(due_times.into_iter().flatten().min())
@@ -354,6 +358,13 @@ impl<C: Configurator> Reconciler<'_, C> {
         inputs
             .problems
             .update(found, inputs.snapshot.chassis_node.conditions(), now)
+    }
+
+    /// Returns when to do so again.
+    fn update_readiness(&mut self, report: &mut Report, now: Instant) -> Option<Instant> {
+        let readiness = self.readiness.as_mut()?;
+        readiness.update(&self.inputs, report, now);
+        (!readiness.is_ready()).then_some(now + READINESS_POLL_INTERVAL)
     }
 
     /// Publishes a report with a newly failed network without waiting for a pending write, because

@@ -6,21 +6,21 @@ mod plan;
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
-use ovn_chassis_ovsdb::{Client, View};
+use ovn_chassis_ovsdb::View;
 use ovn_chassis_runtime::ops::one_thread::sleep_until;
 use tokio::sync::watch;
 
 use self::plan::{Completion, History, RestartState, check_controller, check_flow_restore_wait};
 use super::observe::database::{next_change, read_settings};
 use crate::host::changes::Changes;
+use crate::host::computation::{SAMPLE_INTERVAL, Sample};
 use crate::host::daemon::Daemon;
 use crate::host::node::LocalNode;
 use crate::host::node_lock::NodeLock;
-use crate::host::warm_restart::{Phase, WarmRestart, uptime};
-use crate::ovs::{appctl, datapath};
+use crate::host::warm_restart::{Phase, QUERY_TIMEOUT, WarmRestart, uptime};
+use crate::ovs::appctl::fetch_openflow_counts;
+use crate::ovs::datapath::{self, WAIT_BEFORE_CLEAR_KEY, wait_before_clear_value};
 
-/// Poll interval during a restart.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Poll interval while a running `ovn-controller` reinstalls its flows. A poll is one request.
 const REFILL_POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// Poll interval after a flow dump. Each dump starts a process.
@@ -28,8 +28,6 @@ const FLOW_DUMP_INTERVAL: Duration = Duration::from_millis(600);
 /// Poll interval once a restart is overdue, and only the node's conditions still depend on the
 /// flows. That may last as long as a Southbound outage.
 const OVERDUE_POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// Timeout for one request to a daemon.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The restarts in progress. A field is `None` once that daemon's flows are installed.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
@@ -50,7 +48,6 @@ impl Restarts {
 
 /// Completes warm restarts while the pod is active, and signals each step on `restart_steps`.
 pub async fn complete_restarts(
-    database: &Client,
     mut view: View,
     node: &LocalNode,
     node_lock: &NodeLock,
@@ -76,7 +73,7 @@ pub async fn complete_restarts(
             history = History::default();
             next_poll = None;
         } else if has_changed || next_poll.is_none_or(|at| started_at >= at) {
-            let delay = poll(database, &view, node, node_lock, restarts, &mut history).await;
+            let delay = poll(&view, node, node_lock, restarts, &mut history).await;
             // A slow machine spends at most half of its time polling.
             next_poll = delay.map(|delay| Instant::now() + delay.max(started_at.elapsed()));
         }
@@ -92,7 +89,6 @@ pub async fn complete_restarts(
 /// Polls once and acts on the result. Returns the delay until the next poll, or `None` if no
 /// restart is in progress.
 async fn poll(
-    database: &Client,
     view: &View,
     node: &LocalNode,
     node_lock: &NodeLock,
@@ -101,10 +97,14 @@ async fn poll(
 ) -> Option<Duration> {
     let settings = read_settings(view);
     let mut observed = RestartState {
+        progress_at: node.read_progress(),
         now: uptime(),
         flow_restore_wait: settings.as_ref().map(|settings| settings.flow_restore_wait),
         vswitchd: restarts.vswitchd.filter(has_started),
         controller: restarts.controller.filter(has_started),
+        waits_before_clear: settings.as_ref().is_some_and(|settings| {
+            settings.external_id(WAIT_BEFORE_CLEAR_KEY) == Some(&wait_before_clear_value())
+        }),
         ..RestartState::default()
     };
     if !observed.needs_polling() || !node_lock.is_held().unwrap_or(false) {
@@ -121,7 +121,7 @@ async fn poll(
         holds_lock && restarts.controller.as_ref().is_none_or(has_started);
     observed.restore_pending =
         node.is_openflow_restore_pending() || node.is_tunnel_restore_pending();
-    query_daemons(node, database, &mut observed).await;
+    query_daemons(node, &mut observed).await;
     history.record(&observed);
 
     let dump_flows = observed.should_dump_flows(history);
@@ -146,13 +146,13 @@ async fn poll(
         let result = node
             .end_flow_restore_wait(completion != Completion::FlowsInstalled)
             .await;
-        log_completion("flow-restore-wait", completion, result, &observed);
+        log_completion("flow-restore-wait", completion, result);
     }
     if let Some(completion) = check_controller(&observed, history) {
         let result = node
             .finish_flow_install(completion == Completion::Overdue)
             .await;
-        log_completion("ovn-controller startup", completion, result, &observed);
+        log_completion("ovn-controller startup", completion, result);
     }
 
     if observed.is_all_overdue() {
@@ -162,7 +162,7 @@ async fn poll(
     } else if dump_flows {
         Some(FLOW_DUMP_INTERVAL)
     } else {
-        Some(POLL_INTERVAL)
+        Some(SAMPLE_INTERVAL)
     }
 }
 
@@ -171,44 +171,25 @@ fn has_started(restart: &WarmRestart) -> bool {
     restart.phase != Phase::Stopping
 }
 
-async fn query_daemons(node: &LocalNode, database: &Client, observed: &mut RestartState) {
-    let vswitchd = Daemon::OvsVswitchd.control_socket(&node.dirs);
-    let counts = appctl::fetch_openflow_counts(&vswitchd, QUERY_TIMEOUT);
-    let (counts, ()) = tokio::join!(counts, query_controller(node, database, observed));
-    observed.rules = counts.ok().and_then(|counts| counts.rules);
-}
-
-async fn query_controller(node: &LocalNode, database: &Client, observed: &mut RestartState) {
-    // Its state does not matter then, and it does not answer while it installs the flows.
+async fn query_daemons(node: &LocalNode, observed: &mut RestartState) {
+    // The state of `ovn-controller` does not matter then, and it does not answer while it installs
+    // the flows.
     if observed.is_vswitchd_only() {
+        let vswitchd = Daemon::OvsVswitchd.control_socket(&node.dirs);
+        let counts = fetch_openflow_counts(&vswitchd, QUERY_TIMEOUT).await;
+        observed.rules = counts.ok().and_then(|counts| counts.rules).unwrap_or(0);
         return;
     }
 
-    let (status, nb_cfg_pending) = tokio::join!(
-        Daemon::OvnController.call_any_instance(&node.dirs, "connection-status", QUERY_TIMEOUT),
-        datapath::is_nb_cfg_pending(database, QUERY_TIMEOUT)
-    );
+    observed.sample = node.sample_controller().await;
     // An ovn-controller that `hook start` has not started holds no lock, but installs flows too.
-    observed.controller_running |= status.is_ok();
-    observed.connected = status.is_ok_and(|status| status == "connected");
-    observed.nb_cfg_pending = nb_cfg_pending.unwrap_or(false);
+    observed.controller_running |= observed.sample != Sample::Absent;
 }
 
-fn log_completion(
-    step: &str,
-    completion: Completion,
-    result: Result<(), impl std::fmt::Display>,
-    observed: &RestartState,
-) {
-    let rules = match observed.rules {
-        Some(count) => count.to_string(),
-        None => "an unknown number of".to_owned(),
-    };
+fn log_completion(step: &str, completion: Completion, result: anyhow::Result<()>) {
     match result {
         Ok(()) if completion == Completion::Overdue => {
-            tracing::warn!(
-                "{step} is overdue: flows are incomplete; ovs-vswitchd has {rules} rules"
-            );
+            tracing::warn!("{step} is overdue: flows are incomplete");
         }
         Ok(()) => tracing::info!("{step} completed ({completion:?})"),
         Err(error) => tracing::error!("cannot complete {step}: {error}"),

@@ -51,8 +51,7 @@ pub(super) async fn supervise(
             None => shutdown.requested().await,
         }
     };
-    let is_switch = daemon == Daemon::OvsVswitchd;
-    let status = wait_for_child(&pod.node, is_switch, &mut child, shutdown_requested).await?;
+    let status = wait_for_child(&pod.node, Some(daemon), &mut child, shutdown_requested).await?;
     let Some(status) = status else {
         stop_on_signal(pod, daemon, &mut child).await?;
         return Ok(Exit::Requested);

@@ -1,9 +1,12 @@
-//! Reads and restores the OpenFlow state of a bridge with ovs-ofctl(8).
+//! Reads and restores the OpenFlow state of a bridge with ovs-ofctl(8), which knows every OpenFlow
+//! version that other programs may use. The integration bridge has [`connection`] instead.
 //!
 //! The state exists only in the memory of `ovs-vswitchd`. Port numbers in it stay valid across a
 //! restart, because the new daemon reuses `Interface.ofport`.
 
+pub mod connection;
 mod decide;
+pub mod wire;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -139,7 +142,7 @@ impl<'a> Switch<'a> {
     }
 
     fn socket(&self) -> PathBuf {
-        self.dirs.ovs.join(format!("{}.mgmt", self.bridge.name))
+        self.dirs.openflow_socket(&self.bridge.name)
     }
 
     fn with_openflow_10(&self) -> Self {

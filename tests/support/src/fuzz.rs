@@ -93,12 +93,12 @@ impl Edit {
 }
 
 /// Splits `seed` into runs of digits, runs of letters and other bytes, and applies the edits.
-fn damage(seed: &str, edits: Vec<Edit>) -> Vec<u8> {
+fn damage(seed: &[u8], edits: Vec<Edit>) -> Vec<u8> {
     let is_same_run = |a: &u8, b: &u8| {
         (a.is_ascii_digit() && b.is_ascii_digit())
             || (a.is_ascii_alphabetic() && b.is_ascii_alphabetic())
     };
-    let runs = seed.as_bytes().chunk_by(is_same_run);
+    let runs = seed.chunk_by(is_same_run);
     let mut tokens = runs.map(<[u8]>::to_vec).collect();
     for edit in edits {
         edit.apply(&mut tokens);
@@ -126,10 +126,10 @@ fn watch_for_hangs(inputs: mpsc::Receiver<Vec<u8>>) {
 /// `parse` returns whether it accepted the input. It must accept the seeds, or their copies would
 /// hardly get past its first check.
 #[track_caller]
-pub fn fuzz(seeds: &[impl AsRef<str>], parse: impl Fn(&[u8]) -> bool) {
+pub fn fuzz(seeds: &[impl AsRef<[u8]>], parse: impl Fn(&[u8]) -> bool) {
     let seeds: Vec<_> = seeds.iter().map(|seed| seed.as_ref().to_owned()).collect();
     for seed in &seeds {
-        assert!(parse(seed.as_bytes()), "the seed is rejected: {seed}");
+        assert!(parse(seed), "the seed is rejected: {}", seed.escape_ascii());
     }
     let inputs = (select(seeds), vec(Edit::any(), 1..=MAX_EDITS))
         .prop_map(|(seed, edits)| damage(&seed, edits));
@@ -160,7 +160,7 @@ pub fn fuzz(seeds: &[impl AsRef<str>], parse: impl Fn(&[u8]) -> bool) {
 
 /// Like [`fuzz`], for a parser that gets text.
 #[track_caller]
-pub fn fuzz_text(seeds: &[impl AsRef<str>], parse: impl Fn(&str) -> bool) {
+pub fn fuzz_text(seeds: &[impl AsRef<[u8]>], parse: impl Fn(&str) -> bool) {
     fuzz(seeds, |input| parse(&String::from_utf8_lossy(input)));
 }
 

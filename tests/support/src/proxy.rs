@@ -4,6 +4,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -24,6 +25,8 @@ pub enum ProxyMode {
     Cut,
     /// Connections stay open, but nothing is forwarded.
     Stalled,
+    /// What the server sends arrives this much later.
+    Slow(Duration),
 }
 
 /// A proxy to one server. Dropping it closes all connections.
@@ -179,12 +182,13 @@ impl Shared {
                 self.has_stalled_request.store(true, Ordering::Relaxed);
             }
 
-            let is_open = mode
-                .wait_for(|mode| *mode != ProxyMode::Stalled)
-                .await
-                .is_ok_and(|mode| *mode == ProxyMode::Open);
-            if !is_open {
-                return;
+            let next = mode.wait_for(|mode| *mode != ProxyMode::Stalled).await;
+            match next.map(|mode| *mode) {
+                Ok(ProxyMode::Slow(delay)) if direction == Direction::ToClient => {
+                    tokio::time::sleep(delay).await;
+                }
+                Ok(ProxyMode::Open | ProxyMode::Slow(_)) => {}
+                _ => return,
             }
 
             // Count before writing, so that the totals include everything a peer has received.

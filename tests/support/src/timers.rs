@@ -32,6 +32,7 @@ impl Timer {
 
 pub const UNPARK_DELAY: Timer = Timer::new("UNPARK_DELAY", 4000);
 pub const VERIFICATION_PERIOD: Timer = Timer::new("VERIFICATION_PERIOD", 3000);
+pub const IDLE_PERIOD: Timer = Timer::new("IDLE_PERIOD", 1000);
 pub const DEAD_HOLDER_GRACE_PERIOD: Timer = Timer::new("DEAD_HOLDER_GRACE_PERIOD", 400);
 pub const HEALTHY_PROBE_INTERVAL: Timer = Timer::new("HEALTHY_PROBE_INTERVAL", 2000);
 /// Not among [`SHORT_TIMERS`], because most tests bind ports by hand.
@@ -47,7 +48,7 @@ pub const HEARTBEATS: [Timer; 2] = [
 pub const LAST_REPLICA_TIMEOUT: Timer = Timer::new("LAST_REPLICA_TIMEOUT", 500);
 
 /// The timers of a new [`World`](crate::world::World).
-pub const SHORT_TIMERS: [Timer; 14] = [
+pub const SHORT_TIMERS: [Timer; 15] = [
     // The controller
     UNPARK_DELAY,
     // Many tests stop an agent, and report on its behalf.
@@ -60,6 +61,7 @@ pub const SHORT_TIMERS: [Timer; 14] = [
     Timer::new("STAGING_RETRY_DELAY", 4000),
     // The agent
     VERIFICATION_PERIOD,
+    IDLE_PERIOD,
     DEAD_HOLDER_GRACE_PERIOD,
     HEALTHY_PROBE_INTERVAL,
     Timer::new("PROBLEM_REPORT_DELAY", 2000),

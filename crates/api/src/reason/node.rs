@@ -55,6 +55,8 @@ pub enum NodeReason {
     FlowsPending,
     /// A restarted ovn-controller has not installed its flows in time.
     FlowsOverdue,
+    /// Something does not work that did under the last pod that was ready.
+    Regression,
 
     // `UplinksReady`
     /// ovs-vswitchd has never reported on the uplinks. Also of `TunnelsReady`.

@@ -33,6 +33,7 @@ const UPLINK_DOWN: &str = "UplinksReady False UplinkDown";
 #[case::no_vswitchd(&["OVSReady False NotRunning"], 90, "no no")]
 #[case::no_database(&["OVSReady False DatabaseUnreachable"], 90, "unknown no")]
 #[case::broken_interface(&["OVSReady False InterfaceError"], 90, "unknown yes")]
+#[case::held_back(&["ControllerReady False Regression"], 0, "unknown yes")]
 #[case::no_tunnels(&["TunnelsReady False BFDSessionsDown"], 0, "no yes")]
 #[case::sessions_lost(&["TunnelsReady True BFDSessionsLost"], 0, "unknown yes")]
 #[case::paused(&["VersionsCompatible False NorthdVersionMismatch"], 0, "yes no")]

@@ -18,8 +18,8 @@ use crate::operator::agent::uplinks::devices::UplinkInputs;
 use crate::operator::agent::uplinks::plan::{
     UplinkPlan, UplinkProblem, UplinkProblemKind, plan_uplinks,
 };
-use crate::operator::agent::verification::observation::{Findings, build_observation};
-use crate::operator::agent::verification::verifier::{Observation, Verifier};
+use crate::operator::agent::verification::observation::{Findings, Observation, build_observation};
+use crate::operator::agent::verification::verifier::Verifier;
 
 type Condition = ConditionSpec<NodeReason>;
 
@@ -84,12 +84,11 @@ impl State {
         let mut conditions = health.conditions.to_vec();
         self.amend_conditions(&mut conditions, inputs, None, &uplinks.problems);
         build_observation(&Findings {
-            snapshot: &inputs.snapshot,
+            inputs,
             plan: &plan,
             uplink_problems: &uplinks.problems,
             conditions: &conditions,
             uplinks: &health.uplinks,
-            gateway_probes: &inputs.gateway_probe_statuses(),
         })
     }
 

@@ -1,6 +1,6 @@
 //! Verifies new settings on the node, and reverts those that break it.
 
+mod changes;
 pub mod observation;
-mod signals;
 pub mod store;
 pub mod verifier;

@@ -2,38 +2,66 @@
 
 use std::collections::BTreeMap;
 
-use ovn_chassis_api::ProbeStatus;
 use ovn_chassis_api::conditions::ConditionSpec;
 use ovn_chassis_api::reason::NodeReason;
 
-use super::verifier::{Network, Observation, Progress, Signals};
-use crate::agent::apply::setting::Setting;
+use crate::agent::baseline::observation::collect_signals;
+use crate::agent::baseline::signals::Signals;
+use crate::agent::decide::Inputs;
 use crate::agent::health::UplinkSummary;
-use crate::agent::observe::database::LocalDatabase;
-use crate::agent::observe::links::Links;
-use crate::agent::observe::snapshot::Snapshot;
 use crate::host::warm_restart::Phase;
 use crate::operator::agent::settings::plan::SettingsPlan;
 use crate::operator::agent::uplinks::plan::{UplinkProblem, UplinkProblemKind};
 
+/// How far the selected settings have been written.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum Progress {
+    #[default]
+    Pending,
+    Written,
+    /// They are invalid on this node, or the write failed.
+    Rejected(String),
+}
+
+/// The state of the node under [`super::verifier::Verifier::settings`].
+#[derive(Debug, Clone, Default)]
+pub struct Observation {
+    pub signals: Signals,
+    pub progress: Progress,
+    /// The daemons were probed after [`super::verifier::Verifier::needs_probes`] became true.
+    pub is_fresh: bool,
+    /// A daemon is being stopped on purpose.
+    pub is_stopping: bool,
+    /// Any daemon is restarting.
+    pub is_restarting: bool,
+    /// `ovs-vswitchd` is restarting, so the links, sessions and flows are incomplete.
+    pub is_ovs_restarting: bool,
+    /// `ovn-remote` in the local database.
+    pub remote: Option<String>,
+}
+
+impl Observation {
+    pub(super) fn is_steady(&self) -> bool {
+        self.signals.is_ovs_running && self.signals.is_connected && !self.is_restarting
+    }
+}
+
 /// What the rest of the agent has found under the settings in the snapshot.
 pub struct Findings<'a> {
-    pub snapshot: &'a Snapshot,
+    pub inputs: &'a Inputs,
     pub plan: &'a SettingsPlan,
     pub uplink_problems: &'a [UplinkProblem],
     /// The conditions about the node's health and its versions.
     pub conditions: &'a [ConditionSpec<NodeReason>],
     pub uplinks: &'a [UplinkSummary],
-    pub gateway_probes: &'a [ProbeStatus],
 }
 
 /// Returns what the verifier needs to know.
 pub fn build_observation(findings: &Findings<'_>) -> Observation {
-    let snapshot = findings.snapshot;
-    let signals = match (snapshot.database(), &snapshot.links) {
-        (Some(database), Some(links)) => collect_signals(findings, database, links),
-        _ => Signals::default(),
-    };
+    let snapshot = &findings.inputs.snapshot;
+    let mut signals = collect_signals(findings.inputs, findings.conditions, findings.uplinks);
+    signals.faults.extend(collect_faults(findings));
+
     let restarts = [snapshot.vswitchd_restart, snapshot.controller_restart];
     let is_stopping = restarts.contains(&Some(Phase::Stopping));
     let remote = snapshot
@@ -61,41 +89,7 @@ fn find_progress(plan: &SettingsPlan) -> Progress {
     }
 }
 
-fn collect_signals(findings: &Findings<'_>, database: &LocalDatabase, links: &Links) -> Signals {
-    let Findings {
-        snapshot,
-        gateway_probes,
-        ..
-    } = findings;
-    let mut networks = BTreeMap::new();
-    for (name, bridge) in database.bridge_mappings() {
-        let mut uplinks = findings.uplinks.iter();
-        let probe = gateway_probes.iter().find(|probe| probe.network == name);
-        let network = Network {
-            bridge: bridge.to_owned(),
-            has_patch_port: links.has_localnet_port(bridge),
-            has_uplink: uplinks.any(|uplink| uplink.network == name && uplink.is_up),
-            probe: probe.cloned().unwrap_or_default(),
-        };
-        networks.insert(name.to_owned(), network);
-    }
-
-    let probes = &snapshot.probes;
-    Signals {
-        is_ovs_running: probes.vswitchd.is_ok(),
-        is_controller_running: probes.ovn_controller.is_ok(),
-        is_connected: probes.ovn_controller.as_deref() == Ok("connected"),
-        has_gateway_flag: Setting::Gateway.find(database).is_some(),
-        networks,
-        has_bfd_session: links.bfd_sessions.values().any(|state| state == "up"),
-        rules: probes.openflow.and_then(|counts| counts.rules),
-        openflow_connections: probes.openflow.map(|counts| counts.connections),
-        integration_bridge: database.integration_bridge.clone(),
-        workloads: links.workloads.clone(),
-        faults: collect_faults(findings),
-    }
-}
-
+/// Returns the faults that only the operator knows of.
 fn collect_faults(findings: &Findings<'_>) -> BTreeMap<String, String> {
     let plan = findings.plan;
     let mut faults = BTreeMap::new();
@@ -104,15 +98,6 @@ fn collect_faults(findings: &Findings<'_>) -> BTreeMap<String, String> {
             plan.applied.reason.to_string(),
             plan.applied.message.clone(),
         );
-    }
-
-    for condition in findings.conditions {
-        if let NodeReason::InterfaceError
-        | NodeReason::FlowRestoreWait
-        | NodeReason::NorthdVersionMismatch = condition.reason
-        {
-            faults.insert(condition.reason.to_string(), condition.message.clone());
-        }
     }
 
     for problem in findings.uplink_problems {

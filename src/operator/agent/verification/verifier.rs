@@ -22,15 +22,12 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-pub use super::signals::{Network, Observation, Progress, Signals};
 use ovn_chassis_api::{OVNChassisNodeSpec, RevisionState, RevisionStatus, SharedSettings};
-use ovn_chassis_runtime::ops::PolicyTimer;
 
-use super::signals::{Symptom, SymptomKind, format_changes, may_cause};
+use super::changes::{format_changes, may_cause};
+use super::observation::{Observation, Progress};
+use crate::agent::baseline::signals::{Signals, Symptom, SymptomKind, VERIFICATION_PERIOD};
 
-/// How long a revision must run without a symptom. It exceeds `ovn-ofctrl-wait-before-clear`.
-const VERIFICATION_PERIOD: PolicyTimer =
-    PolicyTimer::new("VERIFICATION_PERIOD", Duration::from_secs(15));
 /// An attempt ends after this long, at the latest. If it has seen a symptom, the revision is
 /// reverted.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(180);
@@ -88,8 +85,8 @@ enum Phase {
 struct Attempt {
     /// What worked before the revision was applied.
     baseline: Signals,
-    /// A workload or the gateway role has left the node.
-    has_lost_workloads_or_role: bool,
+    /// See [`Signals::has_lost_users`].
+    has_lost_users: bool,
     /// A daemon was restarted for a reason other than a crash.
     has_restarted: bool,
 }
@@ -298,14 +295,9 @@ impl Verifier {
         if let Phase::Trying(attempt) | Phase::Reverting(attempt, _) = &mut self.phase {
             let signals = &observed.signals;
             let previous = &self.last_observation.signals;
-            let workloads = attempt
-                .baseline
-                .workloads
-                .len()
-                .max(previous.workloads.len());
-            let has_lost_role = attempt.baseline.has_gateway_flag && !signals.has_gateway_flag;
-            attempt.has_lost_workloads_or_role |=
-                signals.is_ovs_running && (signals.workloads.len() < workloads || has_lost_role);
+            let has_lost_users =
+                attempt.baseline.has_lost_users(signals) || previous.has_lost_users(signals);
+            attempt.has_lost_users |= signals.is_ovs_running && has_lost_users;
             attempt.has_restarted |= observed.is_stopping;
         }
 
@@ -381,7 +373,7 @@ impl Verifier {
         for symptom in symptoms {
             let total = self.timers.symptoms.entry(symptom.kind).or_default();
             *total += elapsed;
-            if *total >= symptom.kind.tolerance(attempt.has_restarted) {
+            if *total >= tolerance(symptom.kind, attempt.has_restarted) {
                 return Some(Phase::Reverting(attempt, symptom));
             }
             self.timers.last_symptom = Some(symptom);
@@ -405,10 +397,8 @@ impl Verifier {
         let (Some(stable), Some(requested)) = (&self.stable, &self.requested) else {
             return false;
         };
-        let is_unused = signals.workloads.is_empty() && !signals.has_gateway_flag;
-        attempt.has_lost_workloads_or_role
-            && kind.depends_on_workloads()
-            && (is_unused || !may_cause(kind, &stable.settings, requested))
+        let may_have_caused = may_cause(kind, &stable.settings, requested);
+        attempt.has_lost_users && signals.is_explained_by_lost_users(kind, may_have_caused)
     }
 
     /// Returns the result of a revert: the revision has failed only if reverting removed `cause`.
@@ -492,6 +482,31 @@ impl Verifier {
             message,
         })
     }
+}
+
+/// How long a symptom may last in total during one attempt. It is short where packets are
+/// being lost, and long where the existing flows keep forwarding.
+fn tolerance(kind: SymptomKind, has_restarted: bool) -> Duration {
+    use SymptomKind::*;
+
+    Duration::from_secs(match kind {
+        OvsDown | ControllerDown if has_restarted => 60,
+        // `ovn-controller` does not respond during a full recompute.
+        ControllerDown => 30,
+        // A Raft leader election, and the reconnect backoff of `ovn-controller`.
+        Disconnected => 15,
+        // The host may be about to release an interface, or to put an address on a new bridge.
+        NotApplied | Fault => 12,
+        // Link negotiation, and the delay with which the recovery of an uplink is reported.
+        UplinkLost => 12,
+        // The reconnect backoff of `ovn-controller`.
+        OpenFlowDisconnected => 10,
+        // The peers have to learn a new tunnel address.
+        OvsDown | TunnelsLost => 10,
+        // The CMS may release a port before it unplugs the interface.
+        BindingLost => 10,
+        FlowsLost | PatchPortLost => 6,
+    })
 }
 
 fn find_symptoms(attempt: &Attempt, observed: &Observation) -> Vec<Symptom> {

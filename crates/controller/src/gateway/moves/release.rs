@@ -69,10 +69,11 @@ impl Release {
 }
 
 /// Whether the move waits for this gateway to recompute its flows. A failed gateway gets the
-/// request, but is not waited for. A gateway that is stopping loses its flows anyway.
+/// request, but is not waited for. One that is stopping is, because its next pod restores its
+/// flows.
 fn is_awaited(node: &AssessedNode) -> bool {
     let health = &node.health;
     let has_failed = node.chassis_node.lifecycle().placement.is_failing();
     let may_answer = health.in_sync.is_yes() || (health.is_busy && health.is_restarting);
-    may_answer && !has_failed && health.stop.is_none()
+    may_answer && !has_failed
 }

@@ -1,6 +1,7 @@
 use ovn_chassis_api::{BridgeMapping, EncapType, ProbeState, ProbeStatus};
 
 use super::*;
+use crate::agent::baseline::signals::Network;
 use crate::agent::decide::tests::spec;
 use crate::operator::agent::decide::tests::{Case, decide};
 use RevisionState::{Failed, Inconclusive, Verified, Verifying};
@@ -107,12 +108,17 @@ impl Node {
             };
             (mapping.physical_network.clone(), network)
         });
+        let listed = networks
+            .clone()
+            .map(|(name, network)| (name, network.bridge));
         let mut observed = Observation {
             signals: Signals {
                 is_ovs_running: true,
                 is_controller_running: true,
                 is_connected: true,
                 networks: networks.collect(),
+                listed_networks: listed.collect(),
+                has_bfd_peers: true,
                 has_bfd_session: true,
                 rules: Some(454),
                 openflow_connections: Some(4),

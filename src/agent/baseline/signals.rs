@@ -1,47 +1,19 @@
 //! What works on the node, and what has stopped working since a baseline. Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ovn_chassis_api::lists::{format_count, format_name_list, truncate_text};
-use ovn_chassis_api::{ProbeState, ProbeStatus, SharedSettings};
+use ovn_chassis_api::lists::format_count;
+use ovn_chassis_api::{ProbeState, ProbeStatus};
+use ovn_chassis_runtime::ops::PolicyTimer;
 use serde::{Deserialize, Serialize};
 
+/// How long new settings must run without a symptom. Other nodes have to react to some of them, as
+/// to a new tunnel address, and BFD shows the result only seconds later.
+pub const VERIFICATION_PERIOD: PolicyTimer =
+    PolicyTimer::new("VERIFICATION_PERIOD", Duration::from_secs(15));
 /// Losing fewer OpenFlow rules than this is not a symptom, even if it is more than half of them.
 const MIN_LOST_RULES: u64 = 50;
-
-/// How far the selected settings have been written.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub enum Progress {
-    #[default]
-    Pending,
-    Written,
-    /// They are invalid on this node, or the write failed.
-    Rejected(String),
-}
-
-/// The state of the node under [`super::verifier::Verifier::settings`].
-#[derive(Debug, Clone, Default)]
-pub struct Observation {
-    pub signals: Signals,
-    pub progress: Progress,
-    /// The daemons were probed after [`super::verifier::Verifier::needs_probes`] became true.
-    pub is_fresh: bool,
-    /// A daemon is being stopped on purpose.
-    pub is_stopping: bool,
-    /// Any daemon is restarting.
-    pub is_restarting: bool,
-    /// `ovs-vswitchd` is restarting, so the links, sessions and flows are incomplete.
-    pub is_ovs_restarting: bool,
-    /// `ovn-remote` in the local database.
-    pub remote: Option<String>,
-}
-
-impl Observation {
-    pub(super) fn is_steady(&self) -> bool {
-        self.signals.is_ovs_running && self.signals.is_connected && !self.is_restarting
-    }
-}
 
 /// What works on the node at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,11 +24,21 @@ pub struct Signals {
     pub is_controller_running: bool,
     /// `ovn-controller` is connected to the Southbound database.
     pub is_connected: bool,
-    pub has_gateway_flag: bool,
+    /// The node is a candidate for gateway ports.
+    pub has_gateway_rows: bool,
+    /// Whether a logical switch or router is local to the node. `None` if that is unknown.
+    pub has_datapaths: Option<bool>,
+    /// The `external_ids` that decide which other chassis the node has tunnels to, and how.
+    pub tunnel_settings: BTreeMap<String, String>,
+    /// The bridge of each physical network in the OVNChassis.
+    pub listed_networks: BTreeMap<String, String>,
     /// The mapped physical networks, by name.
     pub networks: BTreeMap<String, Network>,
+    /// OVN has enabled BFD on a tunnel.
+    pub has_bfd_peers: bool,
+    /// One of those sessions is up.
     pub has_bfd_session: bool,
-    /// The number of OpenFlow rules on all bridges.
+    /// The number of OpenFlow rules on all bridges. Only the operator's agent has these two counts.
     pub rules: Option<u64>,
     /// The number of OpenFlow connections to all bridges.
     pub openflow_connections: Option<u64>,
@@ -77,7 +59,7 @@ pub struct Network {
     pub probe: ProbeStatus,
 }
 
-/// The ways in which a revision can break a node, starting with the most fundamental one.
+/// The ways in which a change can break a node, starting with the most fundamental one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum SymptomKind {
     OvsDown,
@@ -93,7 +75,7 @@ pub enum SymptomKind {
     TunnelsLost,
 }
 
-/// Something that worked before the revision, and does not now.
+/// Something that worked before the change, and does not now.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Symptom {
     pub kind: SymptomKind,
@@ -103,7 +85,7 @@ pub struct Symptom {
 }
 
 impl Symptom {
-    pub(super) fn new(kind: SymptomKind, message: impl Into<String>) -> Self {
+    pub fn new(kind: SymptomKind, message: impl Into<String>) -> Self {
         Self {
             kind,
             message: message.into(),
@@ -112,7 +94,7 @@ impl Symptom {
     }
 
     /// Whether a revert has removed this symptom. `remaining` are the symptoms in `current`.
-    pub(super) fn is_resolved(&self, remaining: &[Self], current: &Signals) -> bool {
+    pub fn is_resolved(&self, remaining: &[Self], current: &Signals) -> bool {
         match self.kind {
             // A port that was deleted or has migrated also loses its binding, and is unplugged
             // later. Only a binding that returns shows that the revision was the cause.
@@ -123,31 +105,8 @@ impl Symptom {
 }
 
 impl SymptomKind {
-    /// How long the symptom may last in total during one attempt. It is short where packets are
-    /// being lost, and long where the existing flows keep forwarding.
-    pub(super) fn tolerance(self, has_restarted: bool) -> Duration {
-        Duration::from_secs(match self {
-            Self::OvsDown | Self::ControllerDown if has_restarted => 60,
-            // `ovn-controller` does not respond during a full recompute.
-            Self::ControllerDown => 30,
-            // A Raft leader election, and the reconnect backoff of `ovn-controller`.
-            Self::Disconnected => 15,
-            // The host may be about to release an interface, or to put an address on a new bridge.
-            Self::NotApplied | Self::Fault => 12,
-            // Link negotiation, and the delay with which the recovery of an uplink is reported.
-            Self::UplinkLost => 12,
-            // The reconnect backoff of `ovn-controller`.
-            Self::OpenFlowDisconnected => 10,
-            // The peers have to learn a new tunnel address.
-            Self::OvsDown | Self::TunnelsLost => 10,
-            // The CMS may release a port before it unplugs the interface.
-            Self::BindingLost => 10,
-            Self::FlowsLost | Self::PatchPortLost => 6,
-        })
-    }
-
     /// Whether the symptom also appears when a workload or a gateway port leaves the node.
-    pub(super) fn depends_on_workloads(self) -> bool {
+    fn depends_on_workloads(self) -> bool {
         matches!(
             self,
             Self::FlowsLost | Self::PatchPortLost | Self::TunnelsLost
@@ -157,10 +116,25 @@ impl SymptomKind {
 
 impl Signals {
     /// Whether the node may be forwarding traffic. If not, a revision has nothing to break.
-    pub(super) fn may_forward(&self) -> bool {
+    pub fn may_forward(&self) -> bool {
         let mut networks = self.networks.values();
         let uses_uplink = networks.any(|network| network.has_uplink && network.has_patch_port);
         self.is_ovs_running && (self.is_connected || uses_uplink)
+    }
+
+    /// Whether a workload or the gateway rows of the baseline `self` have left the node.
+    pub fn has_lost_users(&self, current: &Self) -> bool {
+        let mut workloads = self.workloads.keys();
+        workloads.any(|port| !current.workloads.contains_key(port))
+            || (self.has_gateway_rows && !current.has_gateway_rows)
+    }
+
+    /// Whether a symptom is no fault, given that [`Self::has_lost_users`] and `self` is the current
+    /// state. A symptom that the change `may_have_caused` counts while any user is left.
+    pub fn is_explained_by_lost_users(&self, kind: SymptomKind, may_have_caused: bool) -> bool {
+        let is_unused =
+            !self.workloads.values().any(|is_bound| *is_bound) && !self.has_gateway_rows;
+        kind.depends_on_workloads() && (is_unused || !may_have_caused)
     }
 
     fn is_bound(&self, port: &str) -> bool {
@@ -168,7 +142,7 @@ impl Signals {
     }
 
     /// Finds a daemon that ran in the baseline `self`, but not in `current`.
-    pub(super) fn find_stopped_daemon(&self, current: &Self) -> Option<Symptom> {
+    pub fn find_stopped_daemon(&self, current: &Self) -> Option<Symptom> {
         if self.is_ovs_running && !current.is_ovs_running {
             let message = "Open vSwitch stopped responding";
             return Some(Symptom::new(SymptomKind::OvsDown, message));
@@ -181,7 +155,7 @@ impl Signals {
     }
 
     /// Finds what worked in the baseline `self`, but not in `current`: one symptom per kind.
-    pub(super) fn find_losses(&self, current: &Self) -> Vec<Symptom> {
+    pub fn find_losses(&self, current: &Self) -> Vec<Symptom> {
         let mut symptoms = Vec::new();
         if self.is_connected && current.is_controller_running && !current.is_connected {
             let message = "ovn-controller lost its connection to the Southbound database";
@@ -191,6 +165,9 @@ impl Signals {
         symptoms.extend(self.find_new_fault(current));
         if let Some(name) = self.find_degraded_network(current, |network| network.has_uplink) {
             let message = format!("the physical network {name} lost its uplink");
+            symptoms.push(Symptom::new(SymptomKind::UplinkLost, message));
+        } else if let Some((name, bridge)) = self.find_lost_mapping(current) {
+            let message = format!("{name}:{bridge} is no longer in ovn-bridge-mappings");
             symptoms.push(Symptom::new(SymptomKind::UplinkLost, message));
         } else if let Some(probe) = self.find_lost_answers(current) {
             symptoms.push(Symptom::new(
@@ -203,23 +180,33 @@ impl Signals {
         if !self.is_connected {
             return symptoms;
         }
-        if let (Some(before), Some(after)) = (self.rules, current.rules)
-            && after < before / 2
-            && before - after >= MIN_LOST_RULES
-        {
-            let message = format!("the number of OpenFlow rules fell from {before} to {after}");
-            symptoms.push(Symptom::new(SymptomKind::FlowsLost, message));
-        }
+        symptoms.extend(self.find_lost_flows(current));
         symptoms.extend(self.find_lost_bindings(current));
         if let Some(name) = self.find_degraded_network(current, |network| network.has_patch_port) {
             let message = format!("OVN removed the patch port to the physical network {name}");
             symptoms.push(Symptom::new(SymptomKind::PatchPortLost, message));
         }
-        if self.has_bfd_session && !current.has_bfd_session {
+        // Under the same settings, a node has no peers left only if they were drained.
+        let expects_sessions =
+            current.has_bfd_peers || self.tunnel_settings != current.tunnel_settings;
+        if self.has_bfd_session && expects_sessions && !current.has_bfd_session {
             let message = "no BFD session of the tunnels is up any more";
             symptoms.push(Symptom::new(SymptomKind::TunnelsLost, message));
         }
         symptoms
+    }
+
+    fn find_lost_flows(&self, current: &Self) -> Option<Symptom> {
+        if let (Some(before), Some(after)) = (self.rules, current.rules)
+            && after < before / 2
+            && before - after >= MIN_LOST_RULES
+        {
+            let message = format!("the number of OpenFlow rules fell from {before} to {after}");
+            return Some(Symptom::new(SymptomKind::FlowsLost, message));
+        }
+        let is_lost = self.has_datapaths == Some(true) && current.has_datapaths == Some(false);
+        let message = "the Southbound database has no logical switch or router for this node";
+        is_lost.then(|| Symptom::new(SymptomKind::FlowsLost, message))
     }
 
     /// Finds the workloads that were bound, and are now plugged in without a binding.
@@ -270,6 +257,32 @@ impl Signals {
         })
     }
 
+    /// Finds a mapping that has changed although the OVNChassis does not say so. OVN may take
+    /// minutes to remove the patch port.
+    fn find_lost_mapping(&self, current: &Self) -> Option<(&str, &str)> {
+        for (name, before) in &self.networks {
+            let bridge = current.networks.get(name).map(|network| &network.bridge);
+            let listed = current.listed_networks.get(name);
+            let is_listed = listed.is_some() || self.listed_networks.contains_key(name);
+            let is_intended = bridge == Some(&before.bridge) || (is_listed && bridge == listed);
+            let matters = before.has_patch_port || (before.has_uplink && is_listed);
+            if matters && !is_intended {
+                return Some((name, &before.bridge));
+            }
+        }
+        None
+    }
+
+    /// Keeps the networks that `earlier` has as listed for as long as they are mapped. A user
+    /// removes a network from the OVNChassis before the pods change.
+    pub fn keep_listed_networks(&mut self, earlier: &Self) {
+        for (name, bridge) in &earlier.listed_networks {
+            if self.networks.contains_key(name) && !self.listed_networks.contains_key(name) {
+                self.listed_networks.insert(name.clone(), bridge.clone());
+            }
+        }
+    }
+
     /// Finds a network that has lost `property`. A network that is gone together with its bridge
     /// was removed on purpose. If only the name is gone, it may have been mistyped.
     fn find_degraded_network(
@@ -289,76 +302,4 @@ impl Signals {
         }
         None
     }
-}
-
-/// Whether the change from `old` to `new` is a likely cause of a symptom that
-/// [depends on the workloads](SymptomKind::depends_on_workloads).
-pub(super) fn may_cause(kind: SymptomKind, old: &SharedSettings, new: &SharedSettings) -> bool {
-    if old.ovn_remote != new.ovn_remote {
-        return true;
-    }
-    let mut mappings = old.bridge_mappings.iter();
-    let changes_mapping = mappings.any(|mapping| !new.bridge_mappings.contains(mapping));
-    let changes_encap = old.encap_type != new.encap_type || old.encap_cidrs != new.encap_cidrs;
-    match kind {
-        SymptomKind::PatchPortLost => changes_mapping,
-        SymptomKind::TunnelsLost => changes_mapping || changes_encap,
-        _ => false,
-    }
-}
-
-/// Lists the differences as `key: old -> new`.
-pub(super) fn format_changes(old: &SharedSettings, new: &SharedSettings) -> String {
-    let old = flatten(old);
-    let new = flatten(new);
-    let keys: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
-
-    let mut changes = Vec::new();
-    for key in keys {
-        if old.get(key) != new.get(key) {
-            let before = format_value(old.get(key));
-            let after = format_value(new.get(key));
-            changes.push(format!("{key}: {before} -> {after}"));
-        }
-    }
-    format_name_list(&changes)
-}
-
-fn format_value(value: Option<&String>) -> String {
-    const MAX_BYTES: usize = 100;
-    truncate_text(value.map_or("unset", String::as_str), MAX_BYTES)
-}
-
-/// Returns one entry for each field, map key and physical network.
-fn flatten(settings: &SharedSettings) -> BTreeMap<String, String> {
-    let mut entries = BTreeMap::new();
-    for mapping in &settings.bridge_mappings {
-        let value = match &mapping.interface {
-            Some(interface) => format!("{} ({interface})", mapping.bridge),
-            None => mapping.bridge.clone(),
-        };
-        let network = &mapping.physical_network;
-        entries.insert(format!("bridgeMappings[{network}]"), value);
-        if let Some(probe) = &mapping.probe {
-            entries.insert(
-                format!("bridgeMappings[{network}].probe"),
-                probe.to_string(),
-            );
-        }
-    }
-
-    let fields = serde_json::json!(settings);
-    for (field, value) in fields.as_object().into_iter().flatten() {
-        if field == "bridgeMappings" {
-            continue;
-        }
-        let Some(map) = value.as_object() else {
-            entries.insert(field.clone(), value.to_string().replace('"', ""));
-            continue;
-        };
-        for (key, value) in map {
-            entries.insert(format!("{field}[{key}]"), value.to_string());
-        }
-    }
-    entries
 }
