@@ -17,7 +17,8 @@ SCRIPTS = $(shell git grep -lE '^.!/.*(bash|sh)$$' -- .ci benches hooks release 
 
 .PHONY: help demo test test-smoke test-full test-unit test-integration test-e2e test-neutron chaos \
 	model model-large fuzz bench bench-pod-replacement bench-transfer bench-moves bench-packet-loss \
-	bench-memory scale lint golden release pin packages tools image lab-up lab-down lab-kubectl
+	bench-restarts bench-memory scale lint golden release pin packages tools image lab-up lab-down \
+	lab-kubectl
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "%-22s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -79,6 +80,9 @@ bench-transfer: packages tools ## Measure a transfer of 100,000 connections, and
 
 bench-moves: ## Measure gateway moves without an emulator (ROUTERS='10 300'; see benches/moves/run)
 	@benches/moves/run
+
+bench-restarts: ## Measure restarts of a large gateway without an emulator (ROUTERS='10 300')
+	@benches/moves/run restarts
 
 bench-packet-loss: ## Measure packet loss (EVENTS=, STRATEGIES=, IMAGES=, N=3)
 	@benches/packet-loss/run

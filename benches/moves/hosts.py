@@ -7,7 +7,8 @@ import time
 
 TIMEOUT_SECONDS = 900
 
-_daemons = []
+# The processes that must keep running, by the path of their log.
+_daemons = {}
 
 
 class Host:
@@ -50,12 +51,19 @@ class Host:
     def start(self, name, command):
         """Starts a process that runs until the benchmark ends. Returns the path of its log."""
         log = self.directory / f"{name}.log"
-        with log.open("w") as output:
+        with log.open("a") as output:
             process = subprocess.Popen(
                 self._arguments(command), env=self.environment, stdout=output, stderr=output
             )
-        _daemons.append((process, log))
+        _daemons[log] = process
         return log
+
+    def pid(self, name):
+        return _daemons[self.directory / f"{name}.log"].pid
+
+    def release(self, name):
+        """Returns a process of `start`, which may exit from now on."""
+        return _daemons.pop(self.directory / f"{name}.log")
 
     def connect(self, interface, peer, peer_interface):
         """Links two hosts with a veth pair."""
@@ -72,14 +80,14 @@ def hide_namespaces():
     subprocess.run(["mount", "-t", "tmpfs", "tmpfs", "/run/netns"], check=True)
 
 
-def wait_until(description, is_done):
+def wait_until(description, is_done, interval=0.2):
     """Raises RuntimeError after a timeout, or as soon as a daemon has exited."""
     deadline = time.monotonic() + TIMEOUT_SECONDS
     while time.monotonic() < deadline:
-        for process, log in _daemons:
+        for log, process in _daemons.items():
             if process.poll() is not None:
                 raise RuntimeError(f"a daemon has exited: see {log}")
         if is_done():
             return
-        time.sleep(0.2)
+        time.sleep(interval)
     raise RuntimeError(f"timed out waiting for {description}")

@@ -70,5 +70,9 @@ class Traffic:
         now = time.time()
         return all(flow.longest_gap(now - 3, now) < 1 for flow in self.flows)
 
+    def has_replies_since(self, start):
+        now = time.time()
+        return all(flow.longest_gap(start, now) < now - start for flow in self.flows)
+
     def covers(self, router_names):
         return any(flow.router.name in router_names for flow in self.flows)

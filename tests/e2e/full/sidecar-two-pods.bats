@@ -5,7 +5,6 @@
 
 source "$BATS_TEST_DIRNAME/../sidecar.bash"
 
-EXAMPLE_FILTER='s/external_ids:ovn-encap-type/external_ids:ovn-ofctrl-wait-before-clear=8000 &/'
 # shellcheck disable=SC2016 # jq expands the variables
 SPLIT='
   def daemon_set($name; $container):

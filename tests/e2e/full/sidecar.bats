@@ -27,13 +27,15 @@ setup_file() { deploy_example; }
   wait_for_example
   k get daemonset/chassis -o json | sed 's/:6642/:6999/g' | k replace -f -
 
-  # The new pod gets this far only after more than minReadySeconds.
-  eventually 300 'the new switch gives up waiting for flows' \
-    output_matches 'flows are still missing' chassis_condition OVSReady
+  eventually 300 'the new pod stays unready' \
+    output_matches 'has not been ready' chassis_condition OVSReady
   assert_output_matches 'the cause is reported' 'not connected to the Southbound' \
     chassis_condition ControllerReady
   assert_output 'one pod is updated, and two are ready' '1 2' \
     k get daemonset/chassis -o jsonpath='{.status.updatedNumberScheduled} {.status.numberReady}'
+  for vm in vm1 vm2 vm3; do
+    eventually 30 "$vm still reaches the provider network" can_reach $vm outside
+  done
 
   k rollout undo daemonset/chassis
   wait_for_example
