@@ -136,8 +136,12 @@ impl Chassis {
         lines.map(str::to_owned).collect()
     }
 
+    /// Leaves out the flow of the bandwidth limit. A new `ovn-controller` deletes all meters before
+    /// its bundle (`ofctrl_put`), which removes the flows that use them for a moment.
     fn count_flows(&self) -> usize {
-        self.dump("dump-flows").lines().count()
+        let dump = self.dump("dump-flows");
+        let flows = dump.lines().filter(|flow| !flow.contains("actions=meter:"));
+        flows.count()
     }
 
     fn stop_switch(&mut self) {
