@@ -262,7 +262,7 @@ fn limit_first_table(node: &Node) {
 
 #[rstest]
 #[case::truncated("is damaged", |node: &_| edit_snapshot(node, |bytes| bytes.truncate(3000)))]
-#[case::corrupt("is damaged", |node: &_| edit_snapshot(node, |bytes| bytes[3000] ^= 1))]
+#[case::corrupt("is damaged", |node: &_| edit_snapshot(node, |bytes| bytes[3000..3064].fill(7)))]
 #[case::oversized("exceed the limit of 256 MiB", write_oversized_snapshot)]
 #[case::rejected("rejected an OpenFlow message", limit_first_table)]
 #[case::killed("was killed while it restored", |node: &Node| {
