@@ -125,9 +125,11 @@ fn is_suspended(node: &Node) -> bool {
 fn lose_open_vswitch(node: &Node, southbound: &Southbound, suspension_ms: u64) -> Container {
     let pod = node.pod("pod-a");
     let _ovs = [pod.start(OVSDB), pod.start(VSWITCHD)];
+    node.configure(&format!("unix:{}", southbound.socket.display()));
+    // A switch that starts after `br-int` was created would cause a suspension of its own.
+    pod.wait_until_ready(VSWITCHD);
     let timer = Timer::new("SUSPENSION_TIMEOUT", suspension_ms);
     let controller = pod.start_with_timers(CONTROLLER, &[timer]);
-    node.configure(&format!("unix:{}", southbound.socket.display()));
     controller.wait_for_log("br-int.mgmt: connected");
     wait_until("the node registers", || !southbound.chassis().is_empty());
 
