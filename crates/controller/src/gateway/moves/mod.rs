@@ -88,11 +88,11 @@ impl Move {
         };
 
         match self.track_ports(input, &mut decision) {
-            Ok(()) => {
+            Ok(recipients) => {
                 self.unplanned_since = None;
                 self.check_claims(input, &mut decision);
                 input.drop_unwanted_batch(&mut decision);
-                self.check_preconditions(input, &mut decision);
+                self.check_preconditions(input, recipients.as_ref(), &mut decision);
                 self.await_transfers(input, &mut decision);
                 self.await_release(input, &mut decision);
                 self.has_planned = true;
@@ -120,12 +120,13 @@ impl Move {
         self.transfers.summary.status.clone()
     }
 
-    /// Step 1: plans the rest of the move, and chooses the priority changes that are due.
-    fn track_ports<C: Cloud>(
+    /// Step 1: plans the rest of the move, and chooses the priority changes that are due. Returns
+    /// the recipients of a return.
+    fn track_ports<'a, C: Cloud>(
         &mut self,
-        input: &Input<'_, C>,
+        input: &Input<'a, C>,
         decision: &mut Decision,
-    ) -> Result<(), PlanError> {
+    ) -> Result<Option<Recipients<'a, C>>, PlanError> {
         let Input { cloud, id, .. } = *input;
         let chassis_node = &input.node.chassis_node;
         let phase = chassis_node.phase();
@@ -135,7 +136,7 @@ impl Move {
                 NodePhase::Parked => self.ports.suspend(),
                 _ => self.ports.reset(),
             }
-            return Ok(());
+            return Ok(None);
         };
         if self.ports.set_direction(direction) {
             self.preconditions = Preconditions::default();
@@ -145,7 +146,7 @@ impl Move {
 
         let bindings = Bindings::read(cloud, id);
         let now = input.now.monotonic;
-        decision.progress = match direction {
+        let recipients = match direction {
             Direction::Away => {
                 let mut plan = input.source.plan_remaining(self.ports.names())?;
                 if input.must_keep_last_gateway() {
@@ -159,17 +160,19 @@ impl Move {
                     is_lowered: cloud.northbound(|index| index.is_lowered(id))?,
                     is_lost: input.is_lost,
                 };
-                self.ports.update_move(leaving, &bindings, now)
+                decision.progress = self.ports.update_move(leaving, &bindings, now);
+                None
             }
             Direction::Back => {
                 let mut plan = plan::read_return_plan(cloud, id)?;
                 let recipients = Recipients::read(cloud, id).ok_or(PlanError::NetworksPending)?;
                 recipients.defer_unmapped(&mut plan.restoration);
-                self.ports.update_return(&plan, &bindings, now)
+                decision.progress = self.ports.update_return(&plan, &bindings, now);
+                Some(recipients)
             }
         };
         decision.requeue = decision.progress.requeue;
-        Ok(())
+        Ok(recipients)
     }
 
     fn count_moved_ports<C: Cloud>(&self, input: &Input<'_, C>, direction: Direction) -> usize {
@@ -204,7 +207,12 @@ impl Move {
     }
 
     /// Step 3: decides whether the batch that is due, if any, may start.
-    fn check_preconditions<C: Cloud>(&mut self, input: &Input<'_, C>, decision: &mut Decision) {
+    fn check_preconditions<C: Cloud>(
+        &mut self,
+        input: &Input<'_, C>,
+        recipients: Option<&Recipients<'_, C>>,
+        decision: &mut Decision,
+    ) {
         let progress = &decision.progress;
         let Some(batch) = progress.batch() else {
             // No planned restart may begin before the last change, such as an undo, has been
@@ -222,7 +230,7 @@ impl Move {
         decision.readiness = self.preconditions.check(
             input.cloud,
             input.node,
-            input.id,
+            recipients,
             batch,
             input.now.monotonic,
         );

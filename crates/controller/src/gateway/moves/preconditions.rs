@@ -22,8 +22,8 @@ use ovn_chassis_api::lists::{MAX_QUOTE_BYTES, format_name_list, truncate_text};
 use ovn_chassis_api::names::{PARK_ANNOTATION, PARK_FORCED};
 use ovn_chassis_api::{MoveState, NodePhase, ParkingCause};
 
-use super::recipients::{Recipients, describe_unhealthy, read_destination};
-use super::transaction::{Direction, Transaction};
+use super::recipients::{Recipients, read_destination};
+use super::transaction::Transaction;
 use crate::gateway::cloud::{AssessedNode, Cloud};
 use crate::gateway::sync_request::SyncRequest;
 use crate::gateway::wait::TotalWait;
@@ -125,12 +125,12 @@ impl Preconditions {
         self.idle_wait.stop(now);
     }
 
-    /// Checks the next `batch` of `node`.
-    pub fn check(
+    /// Checks the next `batch` of `node`. It has `recipients` if the ports return.
+    pub(super) fn check<C: Cloud>(
         &mut self,
-        cloud: &impl Cloud,
+        cloud: &C,
         node: &AssessedNode,
-        id: &SystemId,
+        recipients: Option<&Recipients<'_, C>>,
         batch: &Transaction,
         now: Instant,
     ) -> BatchReadiness {
@@ -138,7 +138,7 @@ impl Preconditions {
         self.ignored_nodes.clone_from(&activity.failed);
 
         let hosts = BTreeSet::from_iter(batch.read_hosts(cloud).into_values().flatten());
-        if let Some(obstacle) = find_obstacle(cloud, &activity, node, id, batch, &hosts) {
+        if let Some(obstacle) = find_obstacle(cloud, &activity, node, recipients, batch, &hosts) {
             self.interrupt();
             return BatchReadiness::Blocked(obstacle);
         }
@@ -210,25 +210,22 @@ impl Preconditions {
 }
 
 /// Describes why a batch of `node` that takes ports from `hosts` would cut their traffic.
-fn find_obstacle(
-    cloud: &impl Cloud,
+fn find_obstacle<C: Cloud>(
+    cloud: &C,
     activity: &ClusterActivity,
     node: &AssessedNode,
-    id: &SystemId,
+    recipients: Option<&Recipients<'_, C>>,
     batch: &Transaction,
     hosts: &BTreeSet<SystemId>,
 ) -> Option<String> {
-    if batch.direction == Direction::Away {
+    let Some(recipients) = recipients else {
         // A forced park, or a drain after the removal of a label, proceeds even if nodes are out of
         // sync.
         let ignores_health = is_forced(node) || !node.chassis_node.keeps_rows();
         return activity.find_obstacle(node).filter(|_| !ignores_health);
-    }
+    };
 
-    let recipients = Recipients::read(cloud, id)?;
-    let mut steps = batch.steps.iter();
-    let problem = steps.find_map(|step| recipients.describe_ineligible(step));
-    if let Some(problem) = problem.or_else(|| describe_unhealthy(node)) {
+    if let Some(problem) = recipients.describe_ineligible(&batch.steps) {
         return Some(truncate_text(&problem, MAX_QUOTE_BYTES));
     }
     let mut hosts = hosts.iter().filter_map(|id| cloud.node(id));

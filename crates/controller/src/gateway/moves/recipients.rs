@@ -8,12 +8,13 @@ use ovn_chassis_ovn::northbound::{GatewayPort, PhysicalNetworks, Step};
 
 use super::transaction::read_host;
 use crate::gateway::checks::networks;
-use crate::gateway::cloud::{AssessedNode, Cloud};
+use crate::gateway::cloud::Cloud;
 use crate::gateway::plan::peers::{Availability, NetworkFault, Peer, rate_health};
 
 /// The ports of a returning chassis, and the gateways that they can go to.
 pub struct Recipients<'a, C> {
     cloud: &'a C,
+    id: &'a SystemId,
     networks: Arc<PhysicalNetworks>,
     ports: BTreeMap<String, GatewayPort>,
     gateways: BTreeMap<SystemId, Peer>,
@@ -21,60 +22,58 @@ pub struct Recipients<'a, C> {
 
 impl<'a, C: Cloud> Recipients<'a, C> {
     /// Returns `None` while the ports of the chassis `id` or their networks cannot be read.
-    pub fn read(cloud: &'a C, id: &SystemId) -> Option<Self> {
+    pub fn read(cloud: &'a C, id: &'a SystemId) -> Option<Self> {
         let networks = networks::read_if_mappings_differ(cloud, id)?;
         let view = cloud.northbound(|index| index.view(id, &BTreeSet::new()));
         let view = view.ok()?;
 
         let ids = view.other_chassis().into_iter().chain([id]);
-        let gateways = ids.filter_map(|id| Some((id.clone(), read_gateway(cloud, id)?)));
+        let gateways = ids.map(|id| (id.clone(), read_gateway(cloud, id)));
         let gateways = gateways.collect();
         let ports = view.ports.into_iter().map(|port| (port.name.clone(), port));
         Some(Self {
             cloud,
+            id,
             networks,
             ports: ports.collect(),
             gateways,
         })
     }
 
-    /// Describes why the gateway that would get the ports of a step could not be their successor. A
-    /// restart is awaited instead.
-    pub fn describe_ineligible(&self, step: &Step) -> Option<String> {
-        let id = read_destination(self.cloud, step)?;
-        let gateway = self.gateways.get(id)?;
-        if gateway.availability >= Availability::Unknown {
-            return gateway.problem.clone();
-        }
-
-        match self.find_fault(gateway, step)? {
-            NetworkFault::Failed => gateway.problem.clone(),
-            NetworkFault::Unmapped(network) => {
-                let cause = networks::describe_unmapped(std::slice::from_ref(network));
-                Some(format!("{}: {cause}", self.cloud.display_name(id)))
-            }
-        }
+    /// Describes why the returning chassis, or a gateway that would get the ports of these steps,
+    /// could not be their successor. A restart is awaited instead.
+    pub fn describe_ineligible(&self, steps: &[Step]) -> Option<String> {
+        let destinations = steps.iter().filter_map(|s| read_destination(self.cloud, s));
+        let mut ids = destinations.chain([self.id]);
+        let problem = ids.find_map(|id| describe_unhealthy(self.gateways.get(id)?));
+        problem.or_else(|| {
+            let (id, network) = steps.iter().find_map(|step| self.find_unmapped(step))?;
+            let cause = networks::describe_unmapped(std::slice::from_ref(network));
+            Some(format!("{}: {cause}", self.cloud.display_name(id)))
+        })
     }
 
     /// Leaves out the steps that a missing bridge mapping blocks, until only those are left. That
     /// may last, and must not keep the other ports from returning.
     pub fn defer_unmapped(&self, steps: &mut Vec<Step>) {
-        let is_unmapped = |step: &Step| {
-            let gateway = read_destination(self.cloud, step).and_then(|id| self.gateways.get(id));
-            let fault = gateway.and_then(|gateway| self.find_fault(gateway, step));
-            matches!(fault, Some(NetworkFault::Unmapped(_)))
-        };
-        if !steps.iter().all(is_unmapped) {
-            steps.retain(|step| !is_unmapped(step));
+        if !steps.iter().all(|step| self.find_unmapped(step).is_some()) {
+            steps.retain(|step| self.find_unmapped(step).is_none());
         }
     }
 
-    fn find_fault(&self, gateway: &Peer, step: &Step) -> Option<NetworkFault<'_>> {
+    /// Returns the destination of a step, and a network of its ports that it does not map.
+    fn find_unmapped<'s>(&self, step: &'s Step) -> Option<(&'s SystemId, &String)> {
+        let id = read_destination(self.cloud, step)?;
+        let gateway = self.gateways.get(id)?;
         let mut ports = step.ports.iter().filter_map(|name| self.ports.get(name));
         ports.find_map(|port| {
-            let fault = gateway.find_fault(self.networks.get(port, &gateway.networks))?;
-            // A port is no worse off if its host lacks the network too.
-            (fault == NetworkFault::Failed || self.is_mapped_by_host(port)).then_some(fault)
+            match gateway.find_fault(self.networks.get(port, &gateway.networks))? {
+                // A port is no worse off if its host lacks the network too.
+                NetworkFault::Unmapped(network) if self.is_mapped_by_host(port) => {
+                    Some((id, network))
+                }
+                _ => None,
+            }
         })
     }
 
@@ -86,31 +85,29 @@ impl<'a, C: Cloud> Recipients<'a, C> {
     }
 }
 
-/// Returns `None` unless the chassis is registered.
-fn read_gateway(cloud: &impl Cloud, id: &SystemId) -> Option<Peer> {
+fn read_gateway(cloud: &impl Cloud, id: &SystemId) -> Peer {
     let mut gateway = Peer {
-        networks: networks::read_mapped(cloud, id)?,
+        networks: networks::read_mapped(cloud, id).unwrap_or_default(),
         ..Peer::default()
     };
     if let Some(node) = cloud.node(id) {
         gateway.availability = rate_health(&node.health);
-        gateway.problem = describe_problem(&node);
+        gateway.problem = node.health.problem().map(|cause| node.format_cause(cause));
         // `onFailure: Ignore` lets the ports return if a working uplink is wrongly reported as
         // failed.
         if node.chassis.fails_over() {
             gateway.failed_networks = networks::find_possibly_lost(cloud, &node);
         }
     }
-    Some(gateway)
+    gateway
 }
 
-/// Describes why a node could not be the successor for any port.
-pub fn describe_unhealthy(node: &AssessedNode) -> Option<String> {
-    describe_problem(node).filter(|_| rate_health(&node.health) >= Availability::Unknown)
-}
-
-fn describe_problem(node: &AssessedNode) -> Option<String> {
-    Some(node.format_cause(node.health.problem()?))
+/// Describes why a gateway gets no port back. One that has lost any network that it needs is only
+/// the last resort of a move, and a return can wait.
+fn describe_unhealthy(gateway: &Peer) -> Option<String> {
+    let is_unhealthy =
+        gateway.availability >= Availability::Unknown || !gateway.failed_networks.is_empty();
+    gateway.problem.clone().filter(|_| is_unhealthy)
 }
 
 /// Returns the chassis that the ports of a step go to. In a return that can be a third gateway,
