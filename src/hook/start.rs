@@ -159,7 +159,6 @@ async fn begin_warm_restart(node: &LocalNode, daemon: Daemon) -> anyhow::Result<
         return Ok(node.begin_flow_install().await?);
     }
     node.prepare_openflow_restore();
-    node.prepare_flow_restore();
     if if_nametoindex(KERNEL_DATAPATH).is_err() {
         // After a boot there are no flows to keep, and the host may need a bridge to reach OVN.
         return node.end_flow_restore_wait(false).await;

@@ -2,8 +2,9 @@
 //! `ovn-controller`, so that the node forwards without the Southbound database.
 //!
 //! 1. The preStop hook of `ovs-vswitchd` saves the TLV map, the meters, the groups and the flows.
-//! 2. The next `hook start` of `ovs-vswitchd` marks that snapshot as pending, and tries once to
-//!    restore it. The groups and the flows are one bundle, because a missing flow may be an ACL.
+//! 2. Once a new `ovs-vswitchd` has its bridges, `hook start` marks that snapshot as pending, and
+//!    tries once to restore it. The groups and the flows are one bundle, because a missing flow may
+//!    be an ACL.
 //! 3. The next `hook start` of `ovn-controller` waits for that. Its daemon later replaces all flows
 //!    at once, including a marker that shows them as restored.
 //!
@@ -31,7 +32,7 @@ use super::node::LocalNode;
 use super::openflow::SavedAt;
 use super::state_dir::LOCK_POLL_INTERVAL;
 use super::warm_restart::FLOW_TIMEOUT;
-use crate::ovs::datapath::{fetch_integration_bridge, fetch_logical_ports};
+use crate::ovs::datapath::{fetch_controller_start, fetch_integration_bridge, fetch_logical_ports};
 use crate::ovs::openflow::connection::Connection;
 use crate::ovs::openflow::wire::{self, Dump, Flow};
 
@@ -54,6 +55,8 @@ type Ports = BTreeMap<u32, String>;
 enum Header {
     Saved {
         saved_at: SavedAt,
+        /// Identifies the `ovn-controller` that ran last.
+        controller_start: Option<String>,
         bridge: String,
         ports: Ports,
     },
@@ -122,8 +125,9 @@ impl LocalNode {
         }
 
         let saved = self.state_dir.file(SAVED_FILE);
-        // This switch has not got its flows yet.
-        if fs::rename(self.state_dir.file(PENDING_FILE), &saved).is_ok() {
+        // A switch that has not got its flows yet leaves the snapshot to the next one.
+        let is_unused = saved.exists() && self.read_restart(Daemon::OvsVswitchd).is_some();
+        if is_unused || fs::rename(self.state_dir.file(PENDING_FILE), &saved).is_ok() {
             return Ok(());
         }
 
@@ -154,6 +158,7 @@ impl LocalNode {
         let ports = self.fetch_ports(&mut switch).await?;
         let header = Header::Saved {
             saved_at: SavedAt::now(),
+            controller_start: fetch_controller_start(&self.dirs).await?,
             bridge,
             ports: ports.clone(),
         };
@@ -201,31 +206,24 @@ impl LocalNode {
         Ok(ports)
     }
 
-    /// Marks the saved snapshot as pending, unless `ovn-controller` is running.
-    ///
-    /// Call this before `ovs-vswitchd` starts.
-    pub(crate) fn prepare_flow_restore(&self) {
-        let pending = self.state_dir.file(PENDING_FILE);
-        if pending.exists() {
-            // Another attempt could run out of memory again.
-            log_failure("the previous container was killed while it restored them");
-            self.remove_state(PENDING_FILE);
-        }
-
-        let is_controller_running = self.state_dir.is_daemon_locked(Daemon::OvnController);
-        let saved = self.state_dir.file(SAVED_FILE);
-        if is_controller_running.unwrap_or(true) || fs::rename(saved, pending).is_err() {
-            self.discard_flows();
-        }
-    }
-
-    /// Restores the pending snapshot to a newly started `ovs-vswitchd`. Returns whether it did.
+    /// Restores the snapshot to a newly started `ovs-vswitchd`, unless `ovn-controller` is running.
+    /// Returns whether it did. A switch that never gets its bridges leaves it to the next one.
     ///
     /// Cancel-safe: the switch then has all flows or none.
     pub(crate) async fn restore_flows(&self) -> bool {
-        if !self.is_flow_restore_pending() {
+        if self.is_flow_restore_pending() {
+            // Another attempt could run out of memory again.
+            log_failure("the previous container was killed while it restored them");
+            self.cancel_flow_restore();
+        }
+        // The operator's `ovn-controller` does not wait for a restore.
+        let is_locked = self.state_dir.is_daemon_locked(Daemon::OvnController);
+        let is_wanted = self.dirs.is_sidecar_mode && !is_locked.unwrap_or(true);
+        if !is_wanted || !self.state_dir.file(SAVED_FILE).exists() {
+            self.discard_flows();
             return false;
         }
+
         let started_at = Instant::now();
         let result = timeout(FLOW_TIMEOUT, self.restore_snapshot()).await;
         self.cancel_flow_restore();
@@ -240,14 +238,27 @@ impl LocalNode {
     }
 
     async fn restore_snapshot(&self) -> anyhow::Result<()> {
-        let (header, messages) = open_snapshot(&self.state_dir.file(PENDING_FILE))?;
-        let (bridge, ports) = match header {
+        self.wait_for_bridges().await;
+        let pending = self.state_dir.file(PENDING_FILE);
+        fs::rename(self.state_dir.file(SAVED_FILE), &pending)
+            .context("ovn-controller has started")?;
+
+        let (header, messages) = open_snapshot(&pending)?;
+        let (controller_start, bridge, ports) = match header {
             Header::NotSaved(cause) => bail!(cause),
             Header::Saved { saved_at, .. } if !saved_at.is_recent() => bail!("they are too old"),
-            Header::Saved { bridge, ports, .. } => (bridge, ports),
+            Header::Saved {
+                controller_start,
+                bridge,
+                ports,
+                ..
+            } => (controller_start, bridge, ports),
         };
+        ensure!(
+            fetch_controller_start(&self.dirs).await? == controller_start,
+            "another ovn-controller has run since they were saved"
+        );
 
-        self.wait_for_bridges().await;
         let mut switch = Connection::open(&self.dirs.openflow_socket(&bridge)).await?;
         let current = self.fetch_ports(&mut switch).await?;
         for (number, interface) in ports {
@@ -289,6 +300,9 @@ impl LocalNode {
         let deadline = Instant::now() + FLOW_TIMEOUT;
         while has_snapshot() && !self.has_switch_without_hook() && Instant::now() < deadline {
             sleep(LOCK_POLL_INTERVAL).await;
+        }
+        if has_snapshot() {
+            log_failure("ovs-vswitchd is late, or runs without `hook start`");
         }
         self.discard_flows();
     }

@@ -24,7 +24,7 @@ use super::daemon::Daemon;
 use super::node::LocalNode;
 use super::state_dir::{LockError, poll, read_state, replace_state, try_lock};
 use crate::ovs::appctl::{AppctlError, ControllerUsage};
-use crate::ovs::datapath::{self, MAX_COMPUTATION_TIME};
+use crate::ovs::datapath::{self, MAX_COMPUTATION_TIME, WAIT_BEFORE_CLEAR_KEY};
 use crate::ovs::openflow::connection::Connection;
 
 /// How long a restart waits for its flows, not counting the time that a new `ovn-controller` spends
@@ -323,11 +323,18 @@ impl LocalNode {
 
     /// Delays it only if there are flows to keep, in the kernel or in the tables.
     async fn delay_flow_install(&self) -> Result<(), AppctlError> {
-        if self.read_flow_restore_wait().is_some() || datapath::may_have_flows(&self.dirs).await? {
-            datapath::set_wait_before_clear(&self.dirs).await
-        } else {
-            datapath::remove_wait_before_clear(&self.dirs).await
+        let is_restarting = self.read_flow_restore_wait().is_some();
+        if !is_restarting && !datapath::may_have_flows(&self.dirs).await? {
+            return datapath::remove_wait_before_clear(&self.dirs).await;
         }
+        if let Some(value) = datapath::set_wait_before_clear(&self.dirs).await? {
+            tracing::warn!(
+                "external_ids:{WAIT_BEFORE_CLEAR_KEY} is {value}, so OVN before 25.09 replaces the \
+                 old flows after that many milliseconds, even with partial ones; remove the key to \
+                 make it wait until they are complete"
+            );
+        }
+        Ok(())
     }
 
     /// Waits until the new `ovn-controller` has computed its flows, and then lets it install them.

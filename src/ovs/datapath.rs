@@ -60,7 +60,8 @@ pub fn integration_bridge(settings: &Row) -> &str {
 /// Fetches the `Open_vSwitch` row and, if it exists, the integration bridge's row.
 async fn fetch_rows(dirs: &RunDirs) -> Result<(Row, Option<Row>), AppctlError> {
     let settings = Operation::select("Open_vSwitch", vec![], &["external_ids"]);
-    let bridges = Operation::select("Bridge", vec![], &["name", "datapath_type"]);
+    let columns = ["name", "datapath_type", "external_ids"];
+    let bridges = Operation::select("Bridge", vec![], &columns);
     let outcomes = transact(&dirs.db_socket(), &[settings, bridges], QUERY_TIMEOUT).await?;
 
     let mut tables = outcomes.iter().map(Outcome::rows);
@@ -84,6 +85,13 @@ async fn fetch_rows(dirs: &RunDirs) -> Result<(Row, Option<Row>), AppctlError> {
 pub async fn fetch_integration_bridge(dirs: &RunDirs) -> Result<String, AppctlError> {
     let (settings, _) = fetch_rows(dirs).await?;
     Ok(integration_bridge(&settings).to_owned())
+}
+
+/// Fetches the integration bridge's `external_ids:ovn-startup-ts`, which each `ovn-controller` sets
+/// to the time of its start (ovn-controller(8)).
+pub async fn fetch_controller_start(dirs: &RunDirs) -> Result<Option<String>, AppctlError> {
+    let (_, bridge) = fetch_rows(dirs).await?;
+    Ok(bridge.and_then(|bridge| Some(external_id(&bridge, "ovn-startup-ts")?.to_owned())))
 }
 
 /// Fetches the `external_ids:iface-id` of each interface that has one, by the interface's name.
@@ -234,10 +242,15 @@ fn wait_before_clear_entry() -> Datum {
     Datum::map([(WAIT_BEFORE_CLEAR_KEY, wait_before_clear_value().as_str())])
 }
 
-/// Sets `ovn-ofctrl-wait-before-clear`, unless an administrator has set a value.
-pub async fn set_wait_before_clear(dirs: &RunDirs) -> Result<(), AppctlError> {
+/// Sets `ovn-ofctrl-wait-before-clear`, unless an administrator has set a value. Returns that
+/// value.
+pub async fn set_wait_before_clear(dirs: &RunDirs) -> Result<Option<String>, AppctlError> {
     let insert = Mutation::insert("external_ids", wait_before_clear_entry());
-    mutate_settings(dirs, vec![insert]).await
+    mutate_settings(dirs, vec![insert]).await?;
+
+    let (settings, _) = fetch_rows(dirs).await?;
+    let value = external_id(&settings, WAIT_BEFORE_CLEAR_KEY).map(str::to_owned);
+    Ok(value.filter(|value| *value != wait_before_clear_value()))
 }
 
 /// Removes `ovn-ofctrl-wait-before-clear` if it has our value.

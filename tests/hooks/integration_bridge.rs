@@ -296,6 +296,40 @@ fn assert_waits_for_controller(chassis: &Chassis, cause: &str) {
     assert_eq!(flag(&chassis.node), "\"true\"");
 }
 
+#[test]
+fn snapshot_outlasts_a_switch_that_fails_to_start() {
+    let mut chassis = Chassis::start();
+    let before = chassis.tables();
+    chassis.set_southbound(ProxyMode::Cut);
+    chassis.stop();
+    let pod = chassis.node.pod("typo");
+    assert_eq!(pod.start_external(VSWITCHD, "exit 1", &[]).exit_code(), 1);
+    chassis.restart();
+
+    chassis.switch.wait_for_log("cleared flow-restore-wait");
+    assert_eq!(chassis.tables(), before);
+}
+
+#[test]
+fn snapshot_is_stale_after_a_pod_without_hooks() {
+    let mut chassis = Chassis::start();
+    chassis.stop();
+    let tls = chassis.central.client.ovs_arguments().join(" ");
+    let pod = chassis.node.pod("rollback");
+    let switch = pod.run_as_pid_1(SWITCH);
+    chassis.node.wait_for_bridges();
+    let controller = pod.run_as_pid_1(&format!("ovn-controller --pidfile {tls}"));
+    wait_until("it has installed flows", || chassis.count_flows() > 0);
+    chassis.set_southbound(ProxyMode::Cut);
+    drop((controller, switch));
+    wait_until("the daemons have exited", || {
+        chassis.node.pid(CONTROLLER).is_none() && chassis.node.pid(VSWITCHD).is_none()
+    });
+    chassis.restart();
+
+    assert_waits_for_controller(&chassis, "another ovn-controller has run");
+}
+
 /// Without one of these files, the hook cannot tell that the ports and their flows have left.
 #[rstest]
 #[case::only_gateway(false, "run/has-gateway-rows")]

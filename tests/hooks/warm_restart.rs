@@ -156,6 +156,7 @@ fn controller_start_keeps_old_flows() {
     assert_eq!(run_controller(&node, &pod), "\"20000\"");
     fill_bridge(&node);
     assert_eq!(run_controller(&node, &pod), "\"20000\"");
+    pod.start(CONTROLLER).wait_for_log("even with partial ones");
 }
 
 #[test]

@@ -21,6 +21,8 @@ pub enum ConnectionError {
     InvalidLength(#[from] InvalidLength),
     #[error("the bridge does not accept OpenFlow 1.5")]
     Version,
+    #[error("ovs-vswitchd sent a malformed reply, as it does for a group or flow above 64 KiB")]
+    Malformed,
     #[error("ovs-vswitchd rejected an OpenFlow message, and logs the cause")]
     Rejected,
 }
@@ -101,7 +103,10 @@ async fn receive(reader: &mut BufReader<OwnedReadHalf>) -> Result<(u8, Vec<u8>),
     reader.read_exact(&mut header).await?;
     let [version, kind, high, low, ..] = header;
     if version != wire::VERSION {
-        return Err(ConnectionError::Version);
+        return Err(match kind {
+            wire::HELLO => ConnectionError::Version,
+            _ => ConnectionError::Malformed,
+        });
     }
     if kind == wire::ERROR {
         return Err(ConnectionError::Rejected);
