@@ -77,6 +77,8 @@ struct Checker {
     nodes: BTreeMap<String, Value>,
     /// The config hashes that each node has had while draining.
     drain_hashes: BTreeMap<String, Vec<Value>>,
+    /// The nodes whose drain has stopped waiting for the agent to clear the gateway flag.
+    timed_out: BTreeSet<String>,
     /// The Jobs, by UID.
     jobs: BTreeMap<String, Value>,
     /// The first resourceVersion of each Job, by UID.
@@ -140,7 +142,12 @@ impl Checker {
         let new = &version.object;
         let old = self.nodes.insert(node.to_owned(), new.clone());
         if !is_draining(new) {
+            self.timed_out.remove(node);
             return;
+        }
+        let status = &new["status"];
+        if status["lifecycle"]["phase"] == "RemovingRows" && is_gateway(&status["observed"]) {
+            self.timed_out.insert(node.to_owned());
         }
         let hashes = self.drain_hashes.entry(node.to_owned()).or_default();
         hashes.push(new["spec"]["configHash"].clone());
@@ -160,14 +167,15 @@ impl Checker {
         })
     }
 
-    /// The apply Job of a leaving node must complete, not vanish, if the agent has done its work.
+    /// The apply Job of a leaving node must complete, not vanish, if the agent has done its work in
+    /// time.
     fn check_deleted_job(&mut self, version: &Version) {
         let job = &version.object;
         let node = job_node(job);
         self.jobs.remove(job_uid(job));
 
         let is_finished = job_has_condition(job, "Complete") || job_has_condition(job, "Failed");
-        if is_finished || self.job_kind(job) != "apply" {
+        if is_finished || self.job_kind(job) != "apply" || self.timed_out.contains(node) {
             return;
         }
         let chassis_node = self.nodes.get(node).unwrap_or(&Value::Null);
