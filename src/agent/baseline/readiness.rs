@@ -244,6 +244,7 @@ mod tests {
 
     #[rstest]
     #[case::mistyped_network(&[RENAME], "physnet1:br-ex is no longer in ovn-bridge-mappings")]
+    #[case::same_typo_in_the_list(&[LIST_NEW_NAME, RENAME], "physnet1:br-ex is no longer")]
     #[case::mistyped_bridge(&[OTHER_BRIDGE], "physnet1:br-ex is no longer")]
     #[case::missing_mapping(&[UNMAP], "physnet1:br-ex is no longer")]
     #[case::mistyped_uplink(&[NO_UPLINK], "physnet1 lost its uplink")]
@@ -262,7 +263,6 @@ mod tests {
     #[case::nothing(&[])]
     #[case::workload_has_left(&[ONE_LEAVES, NO_PATCH_PORT])]
     #[case::network_is_removed(&[UNLIST, UNMAP])]
-    #[case::network_is_renamed(&[LIST_NEW_NAME, RENAME])]
     #[case::bridge_is_replaced(&[LIST_OTHER_BRIDGE, OTHER_BRIDGE])]
     #[case::gateway_is_drained(&[NO_ROWS, NO_PATCH_PORT, NO_PEERS, NO_SESSION])]
     #[case::node_is_unused(&[NO_ROWS, ALL_LEAVE, NO_DATAPATHS, NO_PATCH_PORT])]
@@ -280,6 +280,12 @@ mod tests {
 
         baseline.keep_listed_networks(&working());
         assert_eq!(find_losses(&baseline, &removed), [""; 0]);
+    }
+
+    #[test]
+    fn network_may_be_renamed_once_ovn_has_stopped_using_the_old_name() {
+        let renamed = changed(&[LIST_NEW_NAME, RENAME]);
+        assert_eq!(find_losses(&changed(&[NO_PATCH_PORT]), &renamed), [""; 0]);
     }
 
     #[test]

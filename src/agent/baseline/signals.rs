@@ -257,14 +257,19 @@ impl Signals {
         })
     }
 
-    /// Finds a mapping that has changed although the OVNChassis does not say so. OVN may take
-    /// minutes to remove the patch port.
+    /// Finds a mapping that has changed although the OVNChassis does not say so, or that has another
+    /// name although OVN still uses the old one. OVN may take minutes to remove the patch port.
     fn find_lost_mapping(&self, current: &Self) -> Option<(&str, &str)> {
         for (name, before) in &self.networks {
             let bridge = current.networks.get(name).map(|network| &network.bridge);
             let listed = current.listed_networks.get(name);
             let is_listed = listed.is_some() || self.listed_networks.contains_key(name);
-            let is_intended = bridge == Some(&before.bridge) || (is_listed && bridge == listed);
+            let has_new_name = current.networks.iter().any(|(name, after)| {
+                after.bridge == before.bridge && !self.networks.contains_key(name)
+            });
+            let is_announced =
+                is_listed && bridge == listed && !(has_new_name && before.has_patch_port);
+            let is_intended = bridge == Some(&before.bridge) || is_announced;
             let matters = before.has_patch_port || (before.has_uplink && is_listed);
             if matters && !is_intended {
                 return Some((name, &before.bridge));
