@@ -264,11 +264,8 @@ impl Signals {
             let bridge = current.networks.get(name).map(|network| &network.bridge);
             let listed = current.listed_networks.get(name);
             let is_listed = listed.is_some() || self.listed_networks.contains_key(name);
-            let has_new_name = current.networks.iter().any(|(name, after)| {
-                after.bridge == before.bridge && !self.networks.contains_key(name)
-            });
-            let is_announced =
-                is_listed && bridge == listed && !(has_new_name && before.has_patch_port);
+            let is_cut_off = before.has_patch_port && self.find_renamed(current, before).is_some();
+            let is_announced = is_listed && bridge == listed && !is_cut_off;
             let is_intended = bridge == Some(&before.bridge) || is_announced;
             let matters = before.has_patch_port || (before.has_uplink && is_listed);
             if matters && !is_intended {
@@ -276,6 +273,15 @@ impl Signals {
             }
         }
         None
+    }
+
+    /// Finds the network that `current` maps to the bridge of `before` under a new name.
+    fn find_renamed<'a>(&self, current: &'a Self, before: &Network) -> Option<&'a Network> {
+        let networks = current.networks.iter();
+        networks
+            .filter(|(name, _)| !self.networks.contains_key(*name))
+            .map(|(_, network)| network)
+            .find(|network| network.bridge == before.bridge)
     }
 
     /// Keeps the networks that `earlier` has as listed for as long as they are mapped. A user
@@ -296,10 +302,7 @@ impl Signals {
         property: fn(&Network) -> bool,
     ) -> Option<&str> {
         for (name, before) in &self.networks {
-            let renamed = current
-                .networks
-                .values()
-                .find(|network| network.bridge == before.bridge);
+            let renamed = self.find_renamed(current, before);
             let after = current.networks.get(name).or(renamed);
             if property(before) && after.is_some_and(|after| !property(after)) {
                 return Some(name);

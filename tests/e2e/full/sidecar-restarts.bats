@@ -163,3 +163,24 @@ undo() {
   eventually 240 'the pod is ready' output_is True pod_readiness node-b
   eventually 30 'vm2 reaches vm3' can_reach vm2 vm3
 }
+
+@test "network can be renamed only once its localnet ports have the new name" {
+  rename='s/=physnet1:br-ex/=external:br-ex/'
+  k patch ovnchassis "$CHASSIS" --type=json \
+    -p '[{"op": "replace", "path": "/spec/bridgeMappings/0/physicalNetwork", "value": "external"}]'
+
+  assert_held_back node-a "$rename" 'physnet1:br-ex is no longer in'
+  eventually 30 'node-b serves the provider network' can_reach vm3 outside
+  change_template ''
+  stop_pods node-a
+  eventually 240 'the old name works again' output_is True pod_readiness node-a
+
+  nbctl --wait=hv lsp-set-options provider network_name=external
+  change_template "$rename"
+  for node in node-a node-b node-c; do
+    stop_pods "$node"
+    eventually 240 "the pod of $node is ready" output_is True pod_readiness "$node"
+  done
+  wait_for_recovery
+  eventually 60 'vm3 reaches the provider network' can_reach vm3 outside
+}
