@@ -158,7 +158,7 @@ impl LocalNode {
         let ports = self.fetch_ports(&mut switch).await?;
         let header = Header::Saved {
             saved_at: SavedAt::now(),
-            controller_start: fetch_controller_start(&self.dirs).await?,
+            controller_start: fetch_controller_start(&self.dirs, &bridge).await?,
             bridge,
             ports: ports.clone(),
         };
@@ -170,6 +170,7 @@ impl LocalNode {
         let add_meter = |entry: &[u8]| file.write(&wire::add_meter(entry)?);
         switch.dump(Dump::Meters, add_meter).await?;
         file.write(&wire::open_bundle()?)?;
+        switch.check_group_sizes().await?;
         let add_group = |entry: &[u8]| file.write(&wire::add_group(entry)?);
         switch.dump(Dump::Groups, add_group).await?;
 
@@ -254,8 +255,9 @@ impl LocalNode {
                 ..
             } => (controller_start, bridge, ports),
         };
+        let current_bridge = fetch_integration_bridge(&self.dirs).await?;
         ensure!(
-            fetch_controller_start(&self.dirs).await? == controller_start,
+            fetch_controller_start(&self.dirs, &current_bridge).await? == controller_start,
             "another ovn-controller has run since they were saved"
         );
 

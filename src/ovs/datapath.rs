@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ovn_chassis_ovsdb::{Datum, Mutation, Operation, Outcome, Row};
+use ovn_chassis_ovsdb::{Condition, Datum, Mutation, Operation, Outcome, Row};
 use tokio::process::Command;
 
 use super::appctl::{AppctlError, transact};
@@ -57,41 +57,41 @@ pub fn integration_bridge(settings: &Row) -> &str {
         .unwrap_or(INTEGRATION_BRIDGE)
 }
 
-/// Fetches the `Open_vSwitch` row and, if it exists, the integration bridge's row.
-async fn fetch_rows(dirs: &RunDirs) -> Result<(Row, Option<Row>), AppctlError> {
-    let settings = Operation::select("Open_vSwitch", vec![], &["external_ids"]);
-    let columns = ["name", "datapath_type", "external_ids"];
-    let bridges = Operation::select("Bridge", vec![], &columns);
-    let outcomes = transact(&dirs.db_socket(), &[settings, bridges], QUERY_TIMEOUT).await?;
+async fn fetch_row(dirs: &RunDirs, query: Operation) -> Result<Option<Row>, AppctlError> {
+    let outcomes = transact(&dirs.db_socket(), &[query], QUERY_TIMEOUT).await?;
+    Ok(outcomes.iter().flat_map(Outcome::rows).next().cloned())
+}
 
-    let mut tables = outcomes.iter().map(Outcome::rows);
-    let settings = tables
-        .next()
-        .and_then(<[Row]>::first)
-        .cloned()
-        .unwrap_or_default();
-    let bridge_name = integration_bridge(&settings);
-    let bridge = tables
-        .next()
-        .unwrap_or_default()
-        .iter()
-        .find(|row| row.text("name").is_ok_and(|name| name == bridge_name))
-        .cloned();
+/// Fetches the `external_ids` column of the `Open_vSwitch` row.
+async fn fetch_settings(dirs: &RunDirs) -> Result<Row, AppctlError> {
+    let query = Operation::select("Open_vSwitch", vec![], &["external_ids"]);
+    Ok(fetch_row(dirs, query).await?.unwrap_or_default())
+}
 
-    Ok((settings, bridge))
+/// Fetches one column of a bridge's row, if the bridge exists.
+async fn fetch_bridge(
+    dirs: &RunDirs,
+    bridge: &str,
+    column: &str,
+) -> Result<Option<Row>, AppctlError> {
+    let has_name = Condition::equals("name", bridge);
+    fetch_row(dirs, Operation::select("Bridge", vec![has_name], &[column])).await
 }
 
 /// Fetches the name of the integration bridge.
 pub async fn fetch_integration_bridge(dirs: &RunDirs) -> Result<String, AppctlError> {
-    let (settings, _) = fetch_rows(dirs).await?;
+    let settings = fetch_settings(dirs).await?;
     Ok(integration_bridge(&settings).to_owned())
 }
 
 /// Fetches the integration bridge's `external_ids:ovn-startup-ts`, which each `ovn-controller` sets
 /// to the time of its start (ovn-controller(8)).
-pub async fn fetch_controller_start(dirs: &RunDirs) -> Result<Option<String>, AppctlError> {
-    let (_, bridge) = fetch_rows(dirs).await?;
-    Ok(bridge.and_then(|bridge| Some(external_id(&bridge, "ovn-startup-ts")?.to_owned())))
+pub async fn fetch_controller_start(
+    dirs: &RunDirs,
+    bridge: &str,
+) -> Result<Option<String>, AppctlError> {
+    let row = fetch_bridge(dirs, bridge, "external_ids").await?;
+    Ok(row.and_then(|row| Some(external_id(&row, "ovn-startup-ts")?.to_owned())))
 }
 
 /// Fetches the `external_ids:iface-id` of each interface that has one, by the interface's name.
@@ -114,7 +114,7 @@ async fn mutate_settings(dirs: &RunDirs, mutations: Vec<Mutation>) -> Result<(),
 
 /// Whether both `system-id` and `ovn-remote` are set. False if the database is unreachable.
 pub async fn is_configured(dirs: &RunDirs) -> bool {
-    let Ok((settings, _)) = fetch_rows(dirs).await else {
+    let Ok(settings) = fetch_settings(dirs).await else {
         return false;
     };
 
@@ -126,12 +126,9 @@ pub async fn is_configured(dirs: &RunDirs) -> bool {
 /// Whether the integration bridge uses the kernel datapath, whose flows outlive `ovs-vswitchd`.
 /// Returns `None` if the bridge does not exist.
 pub async fn uses_kernel_datapath(dirs: &RunDirs) -> Result<Option<bool>, AppctlError> {
-    let (_, bridge) = fetch_rows(dirs).await?;
-    Ok(bridge.map(|bridge| {
-        !bridge
-            .text("datapath_type")
-            .is_ok_and(|kind| kind == "netdev")
-    }))
+    let bridge = fetch_integration_bridge(dirs).await?;
+    let row = fetch_bridge(dirs, &bridge, "datapath_type").await?;
+    Ok(row.map(|row| !row.text("datapath_type").is_ok_and(|kind| kind == "netdev")))
 }
 
 /// Sets `flow-restore-wait` for the next `ovs-vswitchd`, and removes the marker that would let
@@ -248,7 +245,7 @@ pub async fn set_wait_before_clear(dirs: &RunDirs) -> Result<Option<String>, App
     let insert = Mutation::insert("external_ids", wait_before_clear_entry());
     mutate_settings(dirs, vec![insert]).await?;
 
-    let (settings, _) = fetch_rows(dirs).await?;
+    let settings = fetch_settings(dirs).await?;
     let value = external_id(&settings, WAIT_BEFORE_CLEAR_KEY).map(str::to_owned);
     Ok(value.filter(|value| *value != wait_before_clear_value()))
 }

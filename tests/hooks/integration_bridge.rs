@@ -373,6 +373,28 @@ fn flows_of_a_port_that_is_gone_are_not_saved() {
     assert_waits_for_controller(&chassis, "port 2, whose interface was gone");
 }
 
+/// Two large groups, because the switch aborts if another group follows an oversized one in a dump.
+#[rstest]
+#[case::fit(500, "restored the flows of the integration bridge")]
+#[case::too_large(1000, "a group or flow above 64 KiB")]
+#[case::statistics_are_too_large(4200, "a group or flow above 64 KiB")]
+fn large_groups_are_restored_or_reported(#[case] backends: u16, #[case] expected: &str) {
+    let mut chassis = Chassis::start();
+    for (vip, first_port) in [("10.0.0.102:80", 1), ("10.0.0.103:80", 2)] {
+        let ports = first_port..first_port + backends;
+        let backends = Vec::from_iter(ports.map(|port| format!("10.0.0.2:{port}")));
+        let central = &chassis.central;
+        central.nbctl(&["lb-add", "pool", vip, &backends.join(",")]);
+    }
+    chassis.wait_for_own_flows();
+    chassis.set_southbound(ProxyMode::Cut);
+    chassis.stop();
+    chassis.restart();
+
+    chassis.switch.wait_for_log(expected);
+    chassis.switch.wait_for_log("bridge br-ex: restored");
+}
+
 #[test]
 fn running_controller_fills_a_new_switch_itself() {
     let mut chassis = Chassis::start();

@@ -6,11 +6,14 @@
 use std::io::{self, BufRead};
 use std::path::Path;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 
 use super::wire::{self, Dump, InvalidLength};
+
+/// A group with this many buckets fits into a message, because OVN's are far smaller than 1 KiB.
+const SMALL_GROUP_BUCKETS: usize = 64;
 
 /// A failed exchange with the switch.
 #[derive(Debug, thiserror::Error)]
@@ -21,8 +24,6 @@ pub enum ConnectionError {
     InvalidLength(#[from] InvalidLength),
     #[error("the bridge does not accept OpenFlow 1.5")]
     Version,
-    #[error("ovs-vswitchd sent a malformed reply, as it does for a group or flow above 64 KiB")]
-    Malformed,
     #[error("ovs-vswitchd rejected an OpenFlow message, and logs the cause")]
     Rejected,
 }
@@ -38,10 +39,14 @@ impl Connection {
     pub async fn open(socket: &Path) -> Result<Self, ConnectionError> {
         let (reader, mut writer) = UnixStream::connect(socket).await?.into_split();
         writer.write_all(&wire::hello()?).await?;
-        Ok(Self {
-            reader: BufReader::new(reader),
-            writer,
-        })
+
+        // The switch's hello starts with the highest version that the bridge allows.
+        let mut reader = BufReader::new(reader);
+        let version = reader.fill_buf().await?.first();
+        if version.is_some_and(|version| *version != wire::VERSION) {
+            return Err(ConnectionError::Version);
+        }
+        Ok(Self { reader, writer })
     }
 
     /// Passes each entry of a dump to `visit`, and stops at its first error.
@@ -76,6 +81,29 @@ impl Connection {
         Ok(count)
     }
 
+    /// Fails if a group does not fit into a message. Call this before [`Dump::Groups`].
+    ///
+    /// `ovs-vswitchd` aborts if another group follows such a group in a dump (`ofpmp_postappend` in
+    /// `lib/ofp-msgs.c`). Asked for that group alone, it only sends a reply with a wrong length.
+    pub async fn check_group_sizes(&mut self) -> Result<(), ConnectionError> {
+        let mut large_groups = Vec::new();
+        let add_group = |entry: &[u8]| {
+            let (id, buckets) = wire::parse_group_size(entry)?;
+            if buckets > SMALL_GROUP_BUCKETS {
+                large_groups.push(id);
+            }
+            Ok::<_, ConnectionError>(())
+        };
+        self.dump(Dump::GroupStatistics, add_group).await?;
+
+        for id in large_groups {
+            let ignore = |_: &[u8]| Ok::<_, ConnectionError>(());
+            self.dump(Dump::Group(id), ignore).await?;
+        }
+        // A wrong length shows only when the next message is read.
+        self.send(io::empty()).await
+    }
+
     /// Sends complete messages, and waits until the switch has accepted all of them.
     pub async fn send(&mut self, mut messages: impl BufRead) -> Result<(), ConnectionError> {
         let write = async {
@@ -103,10 +131,8 @@ async fn receive(reader: &mut BufReader<OwnedReadHalf>) -> Result<(u8, Vec<u8>),
     reader.read_exact(&mut header).await?;
     let [version, kind, high, low, ..] = header;
     if version != wire::VERSION {
-        return Err(match kind {
-            wire::HELLO => ConnectionError::Version,
-            _ => ConnectionError::Malformed,
-        });
+        // The previous message was longer than its header said.
+        return Err(InvalidLength.into());
     }
     if kind == wire::ERROR {
         return Err(ConnectionError::Rejected);

@@ -11,7 +11,7 @@ pub const HEADER_BYTES: usize = 8;
 /// OpenFlow 1.5, which `ovn-controller` requires of the integration bridge.
 pub const VERSION: u8 = 6;
 
-pub const HELLO: u8 = 0;
+const HELLO: u8 = 0;
 pub const ERROR: u8 = 1;
 const EXPERIMENTER: u8 = 4;
 const FLOW_MOD: u8 = 14;
@@ -45,7 +45,7 @@ pub type Message = Vec<u8>;
 
 /// A message that is shorter than its length fields say, or too long to be sent.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("an OpenFlow message has an invalid length")]
+#[error("an OpenFlow message has an invalid length, as it does for a group or flow above 64 KiB")]
 pub struct InvalidLength;
 
 /// What can be read from a switch.
@@ -55,6 +55,9 @@ pub enum Dump {
     TableSizes,
     TlvMap,
     Meters,
+    GroupStatistics,
+    /// The group with this ID.
+    Group(u32),
     Groups,
     Flows,
 }
@@ -86,6 +89,8 @@ impl Dump {
             Self::TlvMap => encode(EXPERIMENTER, &[&TLV_TABLE_REQUEST]),
             Self::Flows => multipart(1, &all_flows),
             Self::TableSizes => multipart(3, &[]),
+            Self::GroupStatistics => multipart(6, &all_groups),
+            Self::Group(id) => multipart(7, &[id.to_be_bytes(), [0; 4]].concat()),
             Self::Groups => multipart(7, &all_groups),
             Self::Meters => multipart(10, &all),
             Self::Ports => multipart(13, &all),
@@ -222,6 +227,14 @@ pub fn parse_table_size(entry: &[u8]) -> Result<u32, InvalidLength> {
     Ok(u32::from_be_bytes(*count.ok_or(InvalidLength)?))
 }
 
+/// Returns the ID and the number of buckets of an entry of [`Dump::GroupStatistics`].
+pub fn parse_group_size(entry: &[u8]) -> Result<(u32, usize), InvalidLength> {
+    let id = entry.get(4..).and_then(<[u8]>::first_chunk);
+    let id = u32::from_be_bytes(*id.ok_or(InvalidLength)?);
+    let bucket_counters = entry.get(40..).ok_or(InvalidLength)?;
+    Ok((id, bucket_counters.len() / 16))
+}
+
 /// The first message on a connection.
 pub fn hello() -> Result<Message, InvalidLength> {
     encode(HELLO, &[])
@@ -315,6 +328,7 @@ mod tests {
             };
             reply.entries.iter().any(|entry| {
                 let _ = (add_group(entry), add_meter(entry), parse_port(entry));
+                let _ = parse_group_size(entry);
                 Flow::parse(entry)
                     .is_ok_and(|flow| flow.ingress_port().is_some() && flow.add().is_ok())
             })
