@@ -289,6 +289,14 @@ mod tests {
     }
 
     #[test]
+    fn old_name_may_go_once_both_names_were_mapped() {
+        let renamed = changed(&[LIST_NEW_NAME, RENAME]);
+        let mut baseline = working();
+        baseline.networks.extend(renamed.networks.clone());
+        assert_eq!(find_losses(&baseline, &renamed), [""; 0]);
+    }
+
+    #[test]
     fn old_fault_is_no_loss() {
         let broken = changed(&[NO_UPLINK, NO_SESSION, UNBOUND]);
         assert_eq!(find_losses(&broken, &broken), [""; 0]);

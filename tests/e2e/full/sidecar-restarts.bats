@@ -42,6 +42,12 @@ change_template() {
     k patch daemonset/chassis --type=json --patch-file=/dev/stdin
 }
 
+# list_network NAME: sets the name of the physical network in the OVNChassis.
+list_network() {
+  k patch ovnchassis "$CHASSIS" --type=json \
+    -p '[{"op": "replace", "path": "/spec/bridgeMappings/0/physicalNetwork", "value": "'"$1"'"}]'
+}
+
 status_fails_with() {
   local output
   ! output=$(ovn-chassis status 2>&1) && echo "$output" && [[ $output =~ $1 ]]
@@ -164,23 +170,22 @@ undo() {
   eventually 30 'vm2 reaches vm3' can_reach vm2 vm3
 }
 
-@test "network can be renamed only once its localnet ports have the new name" {
+@test "network can be renamed by mapping both names first" {
   rename='s/=physnet1:br-ex/=external:br-ex/'
-  k patch ovnchassis "$CHASSIS" --type=json \
-    -p '[{"op": "replace", "path": "/spec/bridgeMappings/0/physicalNetwork", "value": "external"}]'
+  wait_for_recovery
+  start_flows 'north-south:vm3>outside'
 
+  list_network external
   assert_held_back node-a "$rename" 'physnet1:br-ex is no longer in'
-  eventually 30 'node-b serves the provider network' can_reach vm3 outside
-  change_template ''
-  stop_pods node-a
-  eventually 240 'the old name works again' output_is True pod_readiness node-a
+  list_network physnet1
 
+  change_template 's/=physnet1:br-ex/&,external:br-ex/'
+  delete_pods node-a
+  delete_pods node-b
+  list_network external
   nbctl --wait=hv lsp-set-options provider network_name=external
   change_template "$rename"
-  for node in node-a node-b node-c; do
-    stop_pods "$node"
-    eventually 240 "the pod of $node is ready" output_is True pod_readiness "$node"
-  done
-  wait_for_recovery
-  eventually 60 'vm3 reaches the provider network' can_reach vm3 outside
+  delete_pods node-a
+
+  assert_loss "north-south=$MAX_PLANNED_LOSS"
 }
