@@ -64,6 +64,12 @@ delete_compute_pods() {
   wait_for_new_pods node-c
 }
 
+# set_southbound NODE drop|accept: filters the node's connections to the database.
+set_southbound() {
+  guest-exec -n "$1" "nft 'table inet outage; delete table inet outage
+    table inet outage { chain out { type filter hook output priority 0; tcp dport 6642 $2; }; }'"
+}
+
 # stop_pods NODE
 stop_pods() {
   get_pods --field-selector "spec.nodeName=$1" -o name |

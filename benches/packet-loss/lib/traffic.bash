@@ -85,7 +85,7 @@ start_traffic() {
       esac
       [ $name != ping-only ] || exit 0
       start stream $address 7070
-      case '${EVENT-}' in roll-*) start connect $address 7070 ;; esac
+      case '${EVENT-}' in roll-* | delete-pods*) start connect $address 7070 ;; esac
       case '${EVENT-} $name' in gateway-*north-south) start download $address 7071 ;; esac"
   done
   sleep 2 # Record some undisturbed traffic first.

@@ -10,12 +10,6 @@ setup_file() {
   k patch daemonset/chassis -p '{"spec": {"updateStrategy": {"type": "OnDelete", "rollingUpdate": null}}}'
 }
 
-# set_southbound NODE drop|accept: filters the node's connections to the database.
-set_southbound() {
-  guest-exec -n "$1" "nft 'table inet outage; delete table inet outage
-    table inet outage { chain out { type filter hook output priority 0; tcp dport 6642 $2; }; }'"
-}
-
 pod_field() { get_pods --field-selector "spec.nodeName=$1" -o jsonpath="{.items[*]$2}"; }
 
 pod_readiness() { pod_field "$1" ".status.conditions[?(@.type=='Ready')].status"; }
@@ -87,8 +81,8 @@ undo() {
   use_dynamic_arp
   eventually 30 'vm3 resolves and reaches vm1' can_reach vm3 vm1
   guest-exec 'ip netns exec vm3 timeout 20 bash -c "true </dev/tcp/198.51.100.1/7070"'
-  # The default outlasts the timeout of the restart.
-  sleep "${OUTAGE_S:-70}"
+  # This outlasts the timeout of the restart.
+  sleep 70
   assert_output 'the pod is not ready' False pod_readiness node-c
   assert_output_matches 'the cause is reported' NotConnected node_condition node-c ControllerReady
 
