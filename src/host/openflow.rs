@@ -21,7 +21,8 @@ use super::node::LocalNode;
 use super::state_dir::{read_state, replace_state};
 use super::warm_restart::{FLOW_TIMEOUT, read_boot_id, uptime};
 use crate::ovs::openflow::{
-    Bridge, MAX_STATE_BYTES, OpenFlowError, Switch, Tables, fetch_bridges, has_created_bridges,
+    Bridge, MAX_STATE_BYTES, OpenFlowError, Switch, Tables, fetch_bridges, has_any_bridge,
+    has_created_bridges,
 };
 
 /// State file with the snapshot of the `ovs-vswitchd` that was stopped last.
@@ -243,10 +244,10 @@ impl LocalNode {
         Ok(errors)
     }
 
+    /// Waits until `ovs-vswitchd` has created its bridges, unless it has none to create.
     pub(super) async fn wait_for_bridges(&self) {
         while !has_created_bridges(&Daemon::OvsVswitchd.control_socket(&self.dirs)).await {
-            let bridges = fetch_bridges(&self.dirs).await;
-            if bridges.is_ok_and(|bridges| bridges.is_empty()) {
+            if matches!(has_any_bridge(&self.dirs).await, Ok(false)) {
                 return;
             }
             sleep(POLL_INTERVAL).await;

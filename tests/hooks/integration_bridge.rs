@@ -240,6 +240,20 @@ fn node_forwards_without_the_southbound_database() {
     assert!(chassis.delivers(&udp("10.0.0.100", 80), "vm2"));
 }
 
+/// A compute node without provider networks. Its switch starts later than the hook.
+#[test]
+fn only_bridge_is_restored() {
+    let mut chassis = Chassis::start();
+    chassis.node.vsctl("del-br br-ex");
+    let before = chassis.tables();
+    chassis.set_southbound(ProxyMode::Cut);
+    chassis.stop();
+    chassis.switch = start_switch(&chassis.node, "sleep 1; exec SWITCH", &[]);
+
+    chassis.switch.wait_for_log("cleared flow-restore-wait");
+    assert_eq!(chassis.tables(), before);
+}
+
 fn edit_snapshot(node: &Node, edit: fn(&mut Vec<u8>)) {
     let mut bytes = fs::read(node.path(SNAPSHOT)).unwrap();
     edit(&mut bytes);

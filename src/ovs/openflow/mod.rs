@@ -73,6 +73,13 @@ pub async fn fetch_bridges(dirs: &RunDirs) -> Result<Vec<Bridge>, AppctlError> {
         .collect())
 }
 
+/// Whether the database has a bridge. The integration bridge counts.
+pub async fn has_any_bridge(dirs: &RunDirs) -> Result<bool, AppctlError> {
+    let query = Operation::select("Bridge", vec![], &["name"]);
+    let outcomes = transact(&dirs.db_socket(), &[query], QUERY_TIMEOUT).await?;
+    Ok(outcomes.iter().any(|outcome| !outcome.rows().is_empty()))
+}
+
 /// Whether the `ovs-vswitchd` at `socket` has created its bridges. It creates all of them before it
 /// handles the next request.
 pub async fn has_created_bridges(socket: &Path) -> bool {
