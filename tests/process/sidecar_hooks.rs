@@ -277,6 +277,55 @@ fn new_pod_is_ready_once_everything_works_again() {
 }
 
 #[test]
+fn only_the_next_pod_may_drop_a_network_that_left_the_list() {
+    let is_listed = |baseline: &str| baseline.contains(r#""listedNetworks":{"physnet1""#);
+    let mut cloud = Cloud::new();
+    cloud.install("chassis");
+    cloud.list_physnet1();
+    let mapping = "add-br br-ex -- set open . external_ids:ovn-bridge-mappings=physnet1:br-ex";
+    cloud.replace_pod("first", mapping);
+    cloud.wait_for_baseline(is_listed);
+
+    cloud.world.node_mut(NODE).agent = None;
+    patch_spec(&cloud.world, json!({"bridgeMappings": []}));
+    poll_until_true("the node's spec to follow", DEFAULT_TIMEOUT, || {
+        let node = cloud.world.chassis_node(NODE).unwrap();
+        !node["spec"].to_string().contains("physnet1")
+    });
+    cloud.replace_pod("first", "set open . external_ids:ovn-transport-zones=zone");
+    cloud.wait_for_baseline(|baseline| baseline.contains("ovn-transport-zones"));
+    cloud.wait_for_baseline(is_listed);
+
+    cloud.replace_pod("next", "");
+    cloud.wait_for_baseline(|baseline| baseline.contains(r#""listedNetworks":{}"#));
+}
+
+#[test]
+fn pod_in_which_all_workloads_fail_is_held_back() {
+    let mut cloud = Cloud::new();
+    cloud.install("chassis");
+    let mut plug = Vec::new();
+    cloud.world.central.nbctl(&["ls-add", "tenant"]);
+    for name in ["vm1", "vm2"] {
+        cloud.world.central.nbctl(&["lsp-add", "tenant", name]);
+        plug.push(format!(
+            "add-port br-int {name} -- set interface {name} type=dummy \
+             external_ids:iface-id={name}"
+        ));
+    }
+    cloud.replace_pod(
+        "first",
+        &format!("--may-exist add-br br-int -- {}", plug.join(" -- ")),
+    );
+    cloud.wait_for_baseline(|baseline| baseline.contains(r#"{"vm1":true,"vm2":true}"#));
+
+    // The switch has no such devices, as in a pod without `hostNetwork`.
+    let unplug = "set interface vm1 type=dpdk -- set interface vm2 type=dpdk";
+    cloud.replace_pod("broken", unplug);
+    cloud.wait_node_condition("ControllerReady", &["Regression", "such as vm1"]);
+}
+
+#[test]
 fn port_leaves_a_gateway_without_its_network_until_that_is_mapped() {
     let cloud = Cloud::with_successor();
     let world = &cloud.world;

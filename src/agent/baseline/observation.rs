@@ -66,6 +66,7 @@ pub fn collect_signals(
         openflow_connections: probes.openflow.map(|counts| counts.connections),
         integration_bridge: database.integration_bridge.clone(),
         workloads: links.workloads.clone(),
+        failed_workloads: links.failed_workloads.clone(),
         faults: collect_faults(conditions),
     }
 }

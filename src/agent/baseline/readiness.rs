@@ -31,7 +31,7 @@ pub struct Readiness {
     state_dir: StateDir,
     pod: PodUid,
     health: Health,
-    /// The baseline that this agent wrote last.
+    /// The baseline that this pod wrote last.
     written: Option<Signals>,
     /// Since when nothing has been missing.
     complete_since: Option<Instant>,
@@ -40,18 +40,22 @@ pub struct Readiness {
 impl Readiness {
     /// Fails the probe in `health`, unless this pod has been ready before.
     pub fn new(state_dir: &StateDir, pod: &PodUid, health: &Health) -> Self {
-        let ready_pod = read_uid(&state_dir.file(READY_FILE)).unwrap_or_default();
-        if ready_pod.as_ref() != Some(pod) {
-            let cause = "waiting for this node's OVNChassisNode and for ovsdb-server";
-            health.set_not_ready(COMPONENT, cause);
-        }
-        Self {
+        let mut readiness = Self {
             state_dir: state_dir.clone(),
             pod: pod.clone(),
             health: health.clone(),
             written: None,
             complete_since: None,
+        };
+
+        let ready_pod = read_uid(&state_dir.file(READY_FILE)).unwrap_or_default();
+        if ready_pod.as_ref() == Some(pod) {
+            readiness.written = readiness.read_baseline();
+        } else {
+            let cause = "waiting for this node's OVNChassisNode and for ovsdb-server";
+            health.set_not_ready(COMPONENT, cause);
         }
+        readiness
     }
 
     pub fn is_ready(&self) -> bool {
@@ -137,9 +141,8 @@ impl Readiness {
     }
 
     fn write_baseline(&mut self, mut signals: Signals) {
-        match &self.written {
-            Some(written) => signals.keep_listed_networks(written),
-            None => signals.keep_listed_networks(&self.read_baseline().unwrap_or_default()),
+        if let Some(written) = &self.written {
+            signals.keep_listed_networks(written);
         }
         if self.written.as_ref() == Some(&signals) {
             return;
@@ -163,15 +166,16 @@ fn daemon_failures(report: &Report) -> impl Iterator<Item = (NodeReason, &str)> 
 }
 
 /// Describes what worked in `baseline` and does not now, unless it has left with its users.
+///
+/// Those may have left long before the baseline was written, because `ovn-controller` keeps their
+/// datapaths and patch ports until it recomputes.
 fn find_losses(baseline: &Signals, current: &Signals) -> Vec<String> {
     let mut symptoms = baseline.find_losses(current);
-    if baseline.has_lost_users(current) {
-        symptoms.retain(|symptom| {
-            // Any template may break the flows or the tunnels. A lost mapping is another symptom.
-            let may_have_caused = symptom.kind != SymptomKind::PatchPortLost;
-            !current.is_explained_by_lost_users(symptom.kind, may_have_caused)
-        });
-    }
+    symptoms.retain(|symptom| {
+        // Any template may break the flows or the tunnels. A lost mapping is another symptom.
+        let may_have_caused = symptom.kind != SymptomKind::PatchPortLost;
+        !current.is_explained_by_lost_users(symptom.kind, may_have_caused)
+    });
     symptoms
         .into_iter()
         .map(|symptom| symptom.message)
@@ -234,6 +238,10 @@ mod tests {
     const UNBOUND: Change = |node| _ = node.workloads.insert("vm1".into(), false);
     const ONE_LEAVES: Change = |node| _ = node.workloads.remove("vm2");
     const ALL_LEAVE: Change = |node| node.workloads.clear();
+    const ONE_FAILS: Change = |node| {
+        let (port, _) = node.workloads.pop_first().unwrap();
+        node.failed_workloads.insert(port);
+    };
     const NO_ROWS: Change = |node| node.has_gateway_rows = false;
 
     fn changed(changes: &[Change]) -> Signals {
@@ -251,6 +259,7 @@ mod tests {
     #[case::empty_database(&[NO_DATAPATHS], "no logical switch or router")]
     #[case::empty_database_on_a_gateway(&[ALL_LEAVE, NO_DATAPATHS], "no logical switch")]
     #[case::other_database(&[UNBOUND], "such as vm1")]
+    #[case::no_host_network(&[ONE_FAILS, ONE_FAILS], "devices of all workloads, such as vm1")]
     #[case::wrong_tunnel_address(&[NO_SESSION], "no BFD session")]
     #[case::wrong_tunnel_type(&[NEW_ENCAP, NO_PEERS, NO_SESSION], "no BFD session")]
     #[case::workload_leaves_a_broken_node(&[NO_SESSION, ONE_LEAVES], "no BFD session")]
@@ -262,6 +271,7 @@ mod tests {
     #[rstest]
     #[case::nothing(&[])]
     #[case::workload_has_left(&[ONE_LEAVES, NO_PATCH_PORT])]
+    #[case::last_workload_has_stopped(&[ONE_LEAVES, ONE_FAILS])]
     #[case::network_is_removed(&[UNLIST, UNMAP])]
     #[case::bridge_is_replaced(&[LIST_OTHER_BRIDGE, OTHER_BRIDGE])]
     #[case::gateway_is_drained(&[NO_ROWS, NO_PATCH_PORT, NO_PEERS, NO_SESSION])]
@@ -270,6 +280,16 @@ mod tests {
     #[case::new_settings_work(&[NEW_ENCAP])]
     fn deliberate_change_is_no_loss(#[case] changes: &[Change]) {
         assert_eq!(find_losses(&working(), &changed(changes)), [""; 0]);
+    }
+
+    #[rstest]
+    #[case::last_on_its_network(&[ONE_LEAVES], NO_PATCH_PORT)]
+    #[case::node_is_evacuated(&[NO_ROWS, ALL_LEAVE], NO_DATAPATHS)]
+    fn remains_of_a_workload_are_no_loss(#[case] departure: &[Change], #[case] cleanup: Change) {
+        let baseline = changed(departure);
+        let mut current = baseline.clone();
+        cleanup(&mut current);
+        assert_eq!(find_losses(&baseline, &current), [""; 0]);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! What works on the node, and what has stopped working since a baseline. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ovn_chassis_api::lists::format_count;
@@ -45,6 +45,8 @@ pub struct Signals {
     pub integration_bridge: String,
     /// The logical port of each workload that is plugged in, and whether OVN has bound it here.
     pub workloads: BTreeMap<String, bool>,
+    /// The logical ports whose device `ovs-vswitchd` cannot open.
+    pub failed_workloads: BTreeSet<String>,
     /// Descriptions of other faults. A key stays the same while the details change.
     pub faults: BTreeMap<String, String>,
 }
@@ -129,12 +131,15 @@ impl Signals {
             || (self.has_gateway_rows && !current.has_gateway_rows)
     }
 
-    /// Whether a symptom is no fault, given that [`Self::has_lost_users`] and `self` is the current
-    /// state. A symptom that the change `may_have_caused` counts while any user is left.
+    /// Whether a symptom is no fault, given that users have left and `self` is the current state. A
+    /// symptom that the change `may_have_caused` counts while any user is left.
     pub fn is_explained_by_lost_users(&self, kind: SymptomKind, may_have_caused: bool) -> bool {
-        let is_unused =
-            !self.workloads.values().any(|is_bound| *is_bound) && !self.has_gateway_rows;
+        let is_unused = !self.has_bound_workload() && !self.has_gateway_rows;
         kind.depends_on_workloads() && (is_unused || !may_have_caused)
+    }
+
+    fn has_bound_workload(&self) -> bool {
+        self.workloads.values().any(|is_bound| *is_bound)
     }
 
     fn is_bound(&self, port: &str) -> bool {
@@ -242,9 +247,23 @@ impl Signals {
             );
             return Some(Symptom::new(SymptomKind::Fault, message));
         }
+        if let Some(example) = self.find_failed_workloads(current) {
+            let message =
+                format!("Open vSwitch lost the devices of all workloads, such as {example}");
+            return Some(Symptom::new(SymptomKind::Fault, message));
+        }
         let mut faults = current.faults.iter();
         let (_, message) = faults.find(|(key, _)| !self.faults.contains_key(*key))?;
         Some(Symptom::new(SymptomKind::Fault, message))
+    }
+
+    /// Returns one of the workloads, if several have lost their device and none is left. A virtual
+    /// machine that stops loses its device too, so a single one shows no fault.
+    fn find_failed_workloads<'a>(&self, current: &'a Self) -> Option<&'a String> {
+        let ports = current.failed_workloads.iter();
+        let mut failed = ports.filter(|port| self.is_bound(port));
+        let example = failed.next()?;
+        (failed.next().is_some() && !current.has_bound_workload()).then_some(example)
     }
 
     /// Finds the probe of a network that had answers, even if those came from another address.
@@ -284,8 +303,8 @@ impl Signals {
             .find(|network| network.bridge == before.bridge)
     }
 
-    /// Keeps the networks that `earlier` has as listed for as long as they are mapped. A user
-    /// removes a network from the OVNChassis before the pods change.
+    /// Keeps the networks that `earlier` has as listed, while they are mapped. A user removes a
+    /// network from the OVNChassis before the pods change.
     pub fn keep_listed_networks(&mut self, earlier: &Self) {
         for (name, bridge) in &earlier.listed_networks {
             if self.networks.contains_key(name) && !self.listed_networks.contains_key(name) {

@@ -40,6 +40,8 @@ pub struct Links {
     pub bfd_sessions: BTreeMap<String, String>,
     /// The logical port of each workload that is plugged in, and whether OVN has bound it here.
     pub workloads: BTreeMap<String, bool>,
+    /// The logical ports whose interface has an error, as when a virtual machine has stopped.
+    pub failed_workloads: BTreeSet<String>,
 }
 
 impl Links {
@@ -181,6 +183,7 @@ impl LinkMonitor {
             bridges,
             bfd_sessions: parse_sessions(&sessions)?,
             workloads: parse_workloads(&links)?,
+            failed_workloads: parse_failed_workloads(&links)?,
         }))
     }
 }
@@ -196,7 +199,7 @@ fn parse_sessions(sessions: &Replica) -> Result<BTreeMap<String, String>, ValueE
 }
 
 /// `ovn-controller` sets `ovn-installed` once a port has its flows, and removes it when it releases
-/// the port. An interface with an error has lost its device, as when a virtual machine has stopped.
+/// the port. An interface with an error has no device, and so is not plugged in.
 fn parse_workloads(links: &Replica) -> Result<BTreeMap<String, bool>, ValueError> {
     let mut workloads = BTreeMap::new();
     for row in links.table("Interface").values() {
@@ -209,6 +212,19 @@ fn parse_workloads(links: &Replica) -> Result<BTreeMap<String, bool>, ValueError
         }
     }
     Ok(workloads)
+}
+
+fn parse_failed_workloads(links: &Replica) -> Result<BTreeSet<String>, ValueError> {
+    let mut ports = BTreeSet::new();
+    for row in links.table("Interface").values() {
+        if parse_error(row)?.is_some() {
+            ports.extend(
+                row.map_entry("external_ids", "iface-id")?
+                    .map(str::to_owned),
+            );
+        }
+    }
+    Ok(ports)
 }
 
 fn parse_bridge(settings: &Replica, links: &Replica, row: &Row) -> Result<Bridge, ValueError> {
