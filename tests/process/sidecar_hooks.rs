@@ -237,8 +237,10 @@ fn pod_becomes_ready_once_and_stays_ready() {
     cloud.wait_for_readiness("not connected to the Southbound database\n503");
 }
 
-#[test]
-fn new_pod_is_ready_once_everything_works_again() {
+#[rstest]
+#[case::wrong_name("physnet")]
+#[case::empty_entry(",physnet1")]
+fn new_pod_is_ready_once_everything_works_again(#[case] typo: &str) {
     let map = |network| format!("set open . external_ids:ovn-bridge-mappings={network}:br-ex");
     let has_uplink = |baseline: &str| baseline.contains(r#""hasUplink":true"#);
     let mut cloud = Cloud::new();
@@ -249,7 +251,7 @@ fn new_pod_is_ready_once_everything_works_again() {
     cloud.world.wait_gateway(NODE);
     cloud.wait_for_baseline(has_uplink);
 
-    cloud.replace_pod("typo", &map("physnet"));
+    cloud.replace_pod("typo", &map(typo));
     let loss = "physnet1:br-ex is no longer in ovn-bridge-mappings";
     cloud.wait_node_condition("ControllerReady", &["False", "Regression", loss]);
     cloud.wait_for_readiness("on the node\n503");
@@ -298,6 +300,27 @@ fn only_the_next_pod_may_drop_a_network_that_left_the_list() {
 
     cloud.replace_pod("next", "");
     cloud.wait_for_baseline(|baseline| baseline.contains(r#""listedNetworks":{}"#));
+}
+
+#[test]
+fn pod_that_moves_one_bridge_to_another_datapath_is_held_back() {
+    let mut cloud = Cloud::new();
+    cloud.install("chassis");
+    cloud.world.central.nbctl(&Vec::from_iter(
+        "ls-add public -- lsp-add public vm1 -- lsp-add public wire -- \
+         set Logical_Switch_Port wire type=localnet options:network_name=physnet1"
+            .split_whitespace(),
+    ));
+    cloud.replace_pod(
+        "first",
+        "add-br br-ex -- set open . external_ids:ovn-bridge-mappings=physnet1:br-ex -- \
+         --may-exist add-br br-int -- \
+         add-port br-int vm1 -- set interface vm1 type=dummy external_ids:iface-id=vm1",
+    );
+    cloud.wait_for_baseline(|baseline| baseline.contains(r#""hasPatchPort":true"#));
+
+    cloud.replace_pod("userspace", "set bridge br-ex datapath_type=netdev");
+    cloud.wait_node_condition("ControllerReady", &["Regression", "datapath_type"]);
 }
 
 #[test]

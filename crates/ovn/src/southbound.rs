@@ -6,6 +6,7 @@ use std::time::Duration;
 use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::links::{Links, set_entry, set_link};
 use ovn_chassis_api::lists::truncate_text;
+use ovn_chassis_api::parse_bridge_mappings;
 use ovn_chassis_ovsdb::{
     Client, Condition, MonitorRequest, Operation, Outcome, QueryError, Row, Settings, Uuid,
     ValueError, query,
@@ -58,11 +59,8 @@ fn parse_physical_networks(row: &Row) -> Result<BTreeSet<String>, ValueError> {
         .map_entry("other_config", KEY)?
         .or(row.map_entry("external_ids", KEY)?)
         .unwrap_or_default();
-    let networks = text
-        .split(',')
-        .filter_map(|pair| pair.split_once(':'))
-        .map(|(network, _)| network.trim());
-    Ok(networks.map(str::to_owned).collect())
+    let networks = parse_bridge_mappings(text).map(|(network, _)| network.to_owned());
+    Ok(networks.collect())
 }
 
 /// The `mac` of a router port has one value, in which its networks follow the MAC address.
@@ -476,7 +474,7 @@ mod tests {
 
     #[test]
     fn reads_mappings_from_both_columns() {
-        let mappings = "physnet1:br-ex, physnet2:br-two";
+        let mappings = "physnet1:br-ex,physnet2:br-two,,ignored:br-three";
         for row in [chassis("gw1", mappings, ""), chassis("gw1", "", mappings)] {
             let mut southbound = Database::<ChassisIndex>::default();
             southbound.put("Chassis", 1, row);

@@ -8,6 +8,7 @@ use ovn_chassis_api::reason::NodeReason;
 use super::signals::{Network, Signals};
 use crate::agent::decide::Inputs;
 use crate::agent::health::UplinkSummary;
+use crate::agent::observe::database::LocalDatabase;
 
 /// The keys of [`Signals::tunnel_settings`] (ovn-controller(8)).
 const TUNNEL_SETTINGS: [&str; 5] = [
@@ -50,6 +51,8 @@ pub fn collect_signals(
     let mappings = chassis_node.spec.settings.bridge_mappings.iter();
     let listed_networks =
         mappings.map(|mapping| (mapping.physical_network.clone(), mapping.bridge.clone()));
+    let mut faults = collect_faults(conditions);
+    faults.extend(collect_datapath_faults(database, &networks));
     let probes = &snapshot.probes;
     Signals {
         is_ovs_running: probes.vswitchd.is_ok(),
@@ -67,7 +70,7 @@ pub fn collect_signals(
         integration_bridge: database.integration_bridge.clone(),
         workloads: links.workloads.clone(),
         failed_workloads: links.failed_workloads.clone(),
-        faults: collect_faults(conditions),
+        faults,
     }
 }
 
@@ -79,6 +82,26 @@ fn collect_faults(conditions: &[ConditionSpec<NodeReason>]) -> BTreeMap<String, 
         | NodeReason::NorthdVersionMismatch = condition.reason
         {
             faults.insert(condition.reason.to_string(), condition.message.clone());
+        }
+    }
+    faults
+}
+
+/// A patch port connects only bridges of the same datapath type. Its `error` column is not used,
+/// because `ovs-vswitchd` clears that whenever the database changes.
+fn collect_datapath_faults(
+    database: &LocalDatabase,
+    networks: &BTreeMap<String, Network>,
+) -> BTreeMap<String, String> {
+    let integration_bridge = &database.integration_bridge;
+    let expected = database.datapath_type(integration_bridge);
+
+    let mut faults = BTreeMap::new();
+    for network in networks.values() {
+        let bridge = &network.bridge;
+        if network.has_patch_port && database.datapath_type(bridge) != expected {
+            let message = format!("{bridge} and {integration_bridge} differ in datapath_type");
+            faults.insert(format!("datapath of {bridge}"), message);
         }
     }
     faults

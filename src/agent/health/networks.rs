@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 use ovn_chassis_api::conditions::node::{self};
 use ovn_chassis_api::lists::format_name_list;
 use ovn_chassis_api::reason::NodeReason;
-use ovn_chassis_api::{OVNChassisNode, OVNChassisNodeSpec, Role};
+use ovn_chassis_api::{OVNChassisNode, OVNChassisNodeSpec, Role, parse_bridge_mappings};
 
 use super::uplink::{UplinkQuery, UplinkState};
 use crate::agent::apply::setting::Setting;
 use crate::agent::check_result::CheckResult;
-use crate::agent::observe::database::{LocalDatabase, parse_bridge_mappings};
+use crate::agent::observe::database::LocalDatabase;
 use crate::agent::observe::host::Address;
 use crate::agent::observe::links::Links;
 

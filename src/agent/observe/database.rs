@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
+use ovn_chassis_api::parse_bridge_mappings;
 use ovn_chassis_ovsdb::{
     Client, Condition, Datum, MonitorRequest, Replica, Row, Settings, ValueError, View,
 };
@@ -101,6 +102,12 @@ impl LocalDatabase {
             .and_then(|id| self.external_id(&format!("ovn-bridge-mappings-{id}")))
             .or(self.external_id("ovn-bridge-mappings"));
         parse_bridge_mappings(mappings.unwrap_or_default())
+    }
+
+    /// Returns the `datapath_type` of a bridge, or the default if that is empty.
+    pub fn datapath_type(&self, bridge: &str) -> Option<&str> {
+        let kind = self.bridges.get(bridge)?;
+        Some(if kind.is_empty() { "system" } else { kind })
     }
 
     /// Returns the names and details of the ports with this origin.
@@ -200,12 +207,6 @@ impl LocalDatabase {
         }
         Ok(())
     }
-}
-
-/// Splits a value of `ovn-bridge-mappings` into `(physical network, bridge)` pairs.
-pub fn parse_bridge_mappings(text: &str) -> impl Iterator<Item = (&str, &str)> {
-    text.split(',')
-        .filter_map(|mapping| mapping.trim().split_once(':'))
 }
 
 /// Returns the chassis of a tunnel ID, which is `CHASSIS@REMOTE_IP%LOCAL_IP` (`controller/encaps.c`).

@@ -7,6 +7,17 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+/// Splits a value of `ovn-bridge-mappings` into `(physical network, bridge)` pairs.
+///
+/// Like `ovn-controller` (`controller/patch.c`), this keeps whitespace as part of a name, and ignores
+/// everything from the first entry that lacks one of the two names.
+pub fn parse_bridge_mappings(text: &str) -> impl Iterator<Item = (&str, &str)> {
+    text.split(',').map_while(|entry| {
+        let (network, bridge) = entry.split_once(':')?;
+        (!network.is_empty() && !bridge.is_empty()).then_some((network, bridge))
+    })
+}
+
 /// Maps a physical network to a bridge.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -75,5 +86,24 @@ impl fmt::Display for GatewayProbe {
             Some(id) => write!(formatter, "{} in VLAN {id}", self.address),
             None => write!(formatter, "{}", self.address),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rstest::rstest;
+
+    use super::*;
+
+    #[rstest]
+    #[case::two("a:br-a,b:br-b", &[("a", "br-a"), ("b", "br-b")])]
+    #[case::space("a:br-a, b:br-b", &[("a", "br-a"), (" b", "br-b")])]
+    #[case::newline("a:br-a\n", &[("a", "br-a\n")])]
+    #[case::leading_comma(",a:br-a", &[])]
+    #[case::no_bridge("a:br-a,b:,c:br-c", &[("a", "br-a")])]
+    #[case::no_network(":br-a,b:br-b", &[])]
+    #[case::no_colon("a=br-a,b:br-b", &[])]
+    fn reads_mappings_as_ovn_does(#[case] text: &str, #[case] expected: &[(&str, &str)]) {
+        assert_eq!(Vec::from_iter(parse_bridge_mappings(text)), expected);
     }
 }

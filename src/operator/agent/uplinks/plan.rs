@@ -10,10 +10,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ovn_chassis_api::names::UPLINKS_ANNOTATION;
-use ovn_chassis_api::{DatapathType, InvalidUplinks, OVNChassisNodeSpec, Role};
+use ovn_chassis_api::{
+    DatapathType, InvalidUplinks, OVNChassisNodeSpec, Role, parse_bridge_mappings,
+};
 
 use super::devices::{Device, HostUse, OVS_KIND, UplinkInputs};
-use crate::agent::observe::database::{LocalDatabase, parse_bridge_mappings};
+use crate::agent::observe::database::LocalDatabase;
 use crate::agent::observe::ports::PortOrigin;
 use crate::agent::observe::snapshot::Snapshot;
 use crate::ovs::datapath::INTEGRATION_BRIDGE;
