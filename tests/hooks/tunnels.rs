@@ -133,10 +133,8 @@ fn stop_before_the_overrides_keeps_the_tunnels() {
 fn restores_bfd_status_after_crash() {
     let node = Node::new();
     let pod = node.pod("pod-a");
-    let _containers = [
-        pod.start_with_timers(OVSDB, &[RESTART_IN_PLACE]),
-        pod.start(VSWITCHD),
-    ];
+    let database = pod.start_with_timers(OVSDB, &[RESTART_IN_PLACE]);
+    let _switch = pod.start(VSWITCHD);
     node.configure("unix:/nonexistent");
     pod.wait_until_ready(VSWITCHD);
 
@@ -151,12 +149,8 @@ fn restores_bfd_status_after_crash() {
     });
 
     kill_process(node.pid(OVSDB));
-    let mut first = None;
-    wait_until("the new server answers", || {
-        first = bfd_state(&node).ok();
-        first.is_some()
-    });
+    database.wait_for_log("restored the BFD status");
 
     // ovs-vswitchd only reconnects after a second, so the entrypoint must have written this.
-    assert_eq!(first.unwrap(), "up");
+    assert_eq!(bfd_state(&node).unwrap(), "up");
 }
