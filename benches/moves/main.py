@@ -2,9 +2,10 @@
 
 Columns, in seconds where they are times:
   duration   until the command has ended and every chassis has its new flows
-  outbound   the longest time between two replies in any flow through SNAT
+  outbound   the mean and the longest gap of the flows through SNAT, where the gap of a flow is
+             the longest time between two of its replies
   inbound    the same for the floating IPs of routers that send nothing by themselves
-  idle       the longest such time before the move, which is the resolution of the other two
+  idle       the longest gap before the move, which is the resolution of the other two
   batches    transactions that changed priorities
   measured   those that moved a router with traffic
 """
@@ -14,6 +15,7 @@ import signal
 import sys
 import time
 from pathlib import Path
+from statistics import mean
 
 import cluster
 from cloud import ACTIVE_PRIORITY, Cloud
@@ -25,7 +27,7 @@ AFTER_SECONDS = 10
 # Together with the above, this covers the hold-down time of a parked gateway.
 IDLE_SECONDS = 5
 DIRECTIONS = "outbound", "inbound"
-ROW = "{:16} {:5} {:>9} {:>9} {:>9} {:>6} {:>8} {:>9}"
+ROW = "{:16} {:5} {:>9} {:>13} {:>13} {:>6} {:>8} {:>9}"
 
 
 def move_in_one_transaction(cloud, _binary, is_return):
@@ -59,14 +61,15 @@ def measure(cloud, traffic, binary, strategy, is_return):
     wait_until("all traffic to resume", traffic.is_steady)
     end = time.time()
 
-    gaps = [traffic.longest_gap(direction, start, end) for direction in DIRECTIONS]
+    gaps = [traffic.gaps(direction, start, end) for direction in DIRECTIONS]
     idle = max(traffic.longest_gap(d, start - IDLE_SECONDS, start) for d in DIRECTIONS)
     batches = cloud.read_batches()
     return ROW.format(
         strategy,
         "back" if is_return else "away",
         f"{duration:.1f}",
-        *(f"{gap:.2f}" for gap in (*gaps, idle)),
+        *(f"{mean(of_flows):.2f}, {max(of_flows):.2f}" for of_flows in gaps),
+        f"{idle:.2f}",
         len(batches),
         sum(map(traffic.covers, batches)),
     )
@@ -107,6 +110,7 @@ def main():
     print(f"\nOVN {version}, {arguments.routers} routers, {arguments.successors} successors")
     print(f"VLAN {arguments.vlan}" if arguments.vlan else "Flat network")
     print("Userspace datapath, bfd-mult=60, no transfer of connections")
+    print("Gaps: mean, longest")
     print(ROW.format("strategy", "move", "duration", *DIRECTIONS, "idle", "batches", "measured"))
     for strategy in arguments.strategies * arguments.repetitions:
         for is_return in False, True:

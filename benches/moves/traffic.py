@@ -61,9 +61,12 @@ class Traffic:
         for flow in self.flows:
             flow.start(self.interval)
 
+    def gaps(self, direction, start, end):
+        """Returns the longest gap of each flow in one direction, in seconds."""
+        return [flow.longest_gap(start, end) for flow in self.flows if flow.direction == direction]
+
     def longest_gap(self, direction, start, end):
-        flows = (flow for flow in self.flows if flow.direction == direction)
-        return max(flow.longest_gap(start, end) for flow in flows)
+        return max(self.gaps(direction, start, end))
 
     def is_steady(self):
         """Whether every flow has had a reply in each of the last few seconds."""
