@@ -28,7 +28,7 @@ def install(cloud, binary):
         pod_uid = create_pod(central, host.name)
         host.start(
             "agent",
-            f"{binary} agent --external --namespace=default --node-name={host.name}"
+            f"{binary} agent --namespace=default --node-name={host.name}"
             f" --pod-uid={pod_uid} --run-dir={host.directory}/agent",
         )
 

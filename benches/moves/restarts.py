@@ -46,14 +46,14 @@ class Gateway:
         self.snapshot = state / "flows"
 
     def start(self, daemon, with_hook):
-        hook = f"{self.binary} hook start --external {daemon} -- " if with_hook else ""
+        hook = f"{self.binary} hook start {daemon} -- " if with_hook else ""
         self.host.start(daemon, hook + COMMANDS[daemon])
 
     def stop(self, daemon):
         """Returns the seconds that the preStop hook took."""
         process = self.host.release(daemon)
         start = time.time()
-        self.host.run(f"{self.binary} hook pre-stop --external {daemon}")
+        self.host.run(f"{self.binary} hook pre-stop {daemon}")
         seconds = time.time() - start
         wait_until("the exit", lambda: not (self.host.directory / f"{daemon}.pid").exists())
         process.terminate()

@@ -25,7 +25,7 @@ spec:
       containers:
       - name: agent
         image: registry.example/ovn-chassis:0.1.0
-        args: [agent, --external]
+        args: [agent]
         env:
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
         - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}

@@ -26,7 +26,7 @@ spec:
       - name: agent
         image: &ovn-chassis registry.example/ovn-chassis:0.1.0
         restartPolicy: Always
-        args: [agent, --external]
+        args: [agent]
         env:
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
         - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
@@ -48,26 +48,26 @@ spec:
       - name: ovsdb-server
         # Any image with Open vSwitch and OVN.
         image: &image registry.example/ovn-chassis:0.1.0
-        command: [/opt/ovn-chassis/ovn-chassis, hook, start, --external, ovsdb-server, --]
+        command: [/opt/ovn-chassis/ovn-chassis, hook, start, ovsdb-server, --]
         args:
         - sh
         - -ec
         - |
           [ -e /database/conf.db ] || ovsdb-tool create /database/conf.db
           exec ovsdb-server /database/conf.db --remote=punix:/run/openvswitch/db.sock --pidfile
-        lifecycle: {preStop: {exec: {command: [/opt/ovn-chassis/hooks/pre-stop, --external, ovsdb-server]}}}
+        lifecycle: {preStop: {exec: {command: [/opt/ovn-chassis/hooks/pre-stop, ovsdb-server]}}}
         volumeMounts: [*hooks, *run-agent, *run-openvswitch, {name: database, mountPath: /database}]
       - name: ovs-vswitchd
         image: *image
-        command: [/opt/ovn-chassis/ovn-chassis, hook, start, --external, ovs-vswitchd, --]
+        command: [/opt/ovn-chassis/ovn-chassis, hook, start, ovs-vswitchd, --]
         args: [ovs-vswitchd, --pidfile]
-        lifecycle: {preStop: {exec: {command: [/opt/ovn-chassis/hooks/pre-stop, --external, ovs-vswitchd]}}}
+        lifecycle: {preStop: {exec: {command: [/opt/ovn-chassis/hooks/pre-stop, ovs-vswitchd]}}}
         securityContext: {capabilities: {add: [NET_ADMIN, NET_BROADCAST, SYS_NICE]}}
         resources: {requests: {cpu: 100m}}
         volumeMounts: [*hooks, *run-agent, *run-openvswitch]
       - name: ovn-controller
         image: *image
-        command: [/opt/ovn-chassis/ovn-chassis, hook, start, --external, ovn-controller, --]
+        command: [/opt/ovn-chassis/ovn-chassis, hook, start, ovn-controller, --]
         args:
         - sh
         - -ec
@@ -78,7 +78,7 @@ spec:
             external_ids:ovn-bridge-mappings=physnet1:br-ex 'external_ids:ovn-remote="ssl:192.0.2.1:6642"'
           ip link set eth1 up
           exec ovn-controller --pidfile -p /tls/tls.key -c /tls/tls.crt -C /tls/ca.crt
-        lifecycle: {preStop: {exec: {command: [/opt/ovn-chassis/hooks/pre-stop, --external, ovn-controller]}}}
+        lifecycle: {preStop: {exec: {command: [/opt/ovn-chassis/hooks/pre-stop, ovn-controller]}}}
         env:
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
         - {name: HOST_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}

@@ -9,17 +9,17 @@ use ovn_chassis_api::names::DEFAULT_DATABASE_DIRECTORY;
 use crate::host::state_dir::PodUid;
 use crate::ovs::rundir::RunDirs;
 
-/// Applies this node's settings to its Open vSwitch database and reports the node's status.
+/// Sets enable-chassis-as-gw in this node's Open vSwitch database, and reports the node's status.
 ///
 /// Watches the node's OVNChassisNode, writes only the keys that it manages, using `ovs-vsctl`, and
 /// keeps the status up to date. Works from its cache while the API server is unreachable. Exits on
 /// SIGTERM.
 #[derive(Debug, Clone, clap::Args)]
 pub struct AgentArgs {
-    /// Run beside daemons that others start and configure (spec.externalPods), and manage
-    /// only the setting enable-chassis-as-gw
+    /// This is one of the operator's pods: manage all settings of the node, and not only
+    /// enable-chassis-as-gw
     #[arg(long)]
-    pub(crate) external: bool,
+    pub(crate) operator: bool,
     /// Name of this Node, which is also the name of its OVNChassisNode
     #[arg(long, env = "NODE_NAME", value_name = "NAME")]
     pub(super) node_name: String,
@@ -95,7 +95,7 @@ impl AgentArgs {
             ovs: self.ovs_rundir.clone(),
             ovn: self.ovn_rundir.clone(),
             database,
-            is_sidecar_mode: self.external,
+            is_sidecar_mode: !self.operator,
         }
     }
 }

@@ -119,7 +119,7 @@ impl Configurator for Sidecar {
     fn decide(&mut self, inputs: &Inputs) -> Decision {
         if !inputs.snapshot.chassis_node.spec.external {
             let message =
-                "the agent runs with --external, but the OVNChassis has no spec.externalPods";
+                "the agent runs in your own pod, but the OVNChassis has no spec.externalPods";
             return decide(inputs, Plan::invalid(message.to_owned()));
         }
         decide(inputs, plan_gateway_flag(&inputs.snapshot, &inputs.applied))

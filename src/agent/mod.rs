@@ -73,9 +73,8 @@ async fn run_forever<C: Configurator>(args: &AgentArgs) -> anyhow::Result<Infall
     let node_lock = C::node_lock(args, &node);
     let changes = Changes::watch(&node.state_dir);
     let health = Health::default();
-    let mut readiness = args
-        .external
-        .then(|| Readiness::new(&node.state_dir, &args.pod_uid, &health));
+    let mut readiness =
+        (!args.operator).then(|| Readiness::new(&node.state_dir, &args.pod_uid, &health));
     let metrics = Metrics::default();
     let agent_metrics = AgentMetrics::register(&metrics);
 

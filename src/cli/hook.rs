@@ -32,10 +32,10 @@ pub struct HookArgs {
 enum HookCommand {
     /// Run a daemon in the foreground, as PID 1 of its container
     ///
-    /// With --external, runs the command after `--`, and keeps the kernel's flows until
-    /// ovn-controller has installed new ones.
+    /// Runs the command after `--`, which must start the daemon with --pidfile. Keeps the kernel's
+    /// flows until ovn-controller has installed new ones.
     ///
-    /// Otherwise, waits until the pod holds the node lock and the daemon's lock is free. Then
+    /// With --operator, waits until the pod holds the node lock and the daemon's lock is free. Then
     /// creates or converts the database (ovsdb-server), or waits until it has a system-id and an
     /// ovn-remote (the other daemons). A daemon that crashes after more than a minute is restarted.
     /// If it crashes sooner, or twice in ten minutes, the container exits with the daemon's status.
@@ -67,7 +67,7 @@ struct StartArgs {
     options: StartOptions,
     #[command(flatten)]
     pod: PodArgs,
-    /// The command (--external), or additional arguments for the daemon
+    /// The container's command. With --operator, additional arguments for the daemon
     #[arg(last = true, value_name = "ARGS")]
     arguments: Vec<OsString>,
 }
@@ -90,21 +90,21 @@ struct PreStopArgs {
     pod: PodArgs,
 }
 
-/// The flags of a hook that also works for daemons in the user's own pods.
+/// The flags that `start` and `pre-stop` share.
 #[derive(Debug, Clone, clap::Args)]
 struct PodArgs {
-    /// The daemon is started by your own command. It must run with --pidfile
-    #[arg(long)]
-    external: bool,
     #[command(flatten)]
     node: LocalNode,
+    /// This is one of the operator's pods
+    #[arg(long, requires = "pod_uid", help_heading = OPERATOR_HEADING)]
+    operator: bool,
     /// Directory in which ovn-controller waits for this node's certificate; overrides --tls-dir
     #[arg(long, env = "OVN_CHASSIS_CERTIFICATE_DIR", value_name = "DIR")]
     #[arg(help_heading = OPERATOR_HEADING)]
     certificate_dir: Option<PathBuf>,
     /// This pod's metadata.uid
     #[arg(long, env = "POD_UID", value_name = "UID")]
-    #[arg(required_unless_present = "external", help_heading = OPERATOR_HEADING)]
+    #[arg(help_heading = OPERATOR_HEADING)]
     pod_uid: Option<PodUid>,
 }
 
@@ -117,8 +117,8 @@ enum PodKind {
 impl PodArgs {
     fn kind(&self) -> PodKind {
         let mut node = self.node.clone();
-        node.dirs.is_sidecar_mode = self.external;
-        match self.pod_uid.clone().filter(|_| !self.external) {
+        node.dirs.is_sidecar_mode = !self.operator;
+        match self.pod_uid.clone().filter(|_| self.operator) {
             Some(uid) => PodKind::Managed(Pod {
                 node,
                 certificate_dir: self.certificate_dir.clone(),

@@ -112,8 +112,8 @@ pub enum Command {
 /// Runs a subcommand. Use [`exit_code`] to map an error to the exit status.
 pub fn run(cli: Cli) -> anyhow::Result<ExitCode> {
     match cli.command {
-        Command::Agent(args) if args.external => return Ok(agent::run::<Sidecar>(args)),
-        Command::Agent(args) => return Ok(agent::run::<ManagedNode>(args)),
+        Command::Agent(args) if args.operator => return Ok(agent::run::<ManagedNode>(args)),
+        Command::Agent(args) => return Ok(agent::run::<Sidecar>(args)),
         Command::Hook(args) => return Ok(hook::run(args)),
         Command::Install(args) => crate::hook::install::run(&args)?,
         Command::Controller {

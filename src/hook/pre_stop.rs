@@ -1,4 +1,4 @@
-//! `pre-stop --external`: moves the gateway ports, saves what the next `ovs-vswitchd` needs, and
+//! `hook pre-stop`: moves the gateway ports, saves what the next `ovs-vswitchd` needs, and
 //! stops the daemons in order.
 //!
 //! It never sets `flow-restore-wait`, because the next pod may have nothing that clears it.

@@ -1,4 +1,4 @@
-//! `start --external`: runs the user's command, and makes the start of its daemon a warm restart.
+//! `hook start`: runs the user's command, and makes the start of its daemon a warm restart.
 //!
 //! The daemon's arguments, sockets and database are left to the command. The command runs even if
 //! the warm restart cannot be prepared.
@@ -125,7 +125,7 @@ async fn start<'a>(
 fn spawn(command: &[OsString]) -> anyhow::Result<Child> {
     let (program, arguments) = command
         .split_first()
-        .context("--external needs the container's command after `--`")?;
+        .context("put the container's command after `--`")?;
     Command::new(program)
         .args(arguments)
         .process_group(0)

@@ -1,8 +1,8 @@
 //! What the agent and the hooks share on a node: the state directory, the node lock, and the steps
 //! of a warm restart.
 //!
-//! In sidecar mode (`--external`), the user's own pods run the daemons. Otherwise the operator's
-//! pods do. In both modes, the container's entrypoint is `ovn-chassis hook start`, which runs the
+//! In sidecar mode, the user's own pods run the daemons. With `--operator`, the operator's pods
+//! do. In both modes, the container's entrypoint is `ovn-chassis hook start`, which runs the
 //! daemon as its child.
 
 pub mod changes;

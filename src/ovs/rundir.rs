@@ -35,8 +35,8 @@ pub struct RunDirs {
         value_name = "DIR"
     )]
     pub database: PathBuf,
-    /// True in sidecar mode (`--external`). The user's pods run the daemons then, and
-    /// `ovsdb-server` has no private socket.
+    /// True in sidecar mode. The user's pods run the daemons then, and `ovsdb-server` has no
+    /// private socket.
     #[arg(skip)]
     pub is_sidecar_mode: bool,
 }

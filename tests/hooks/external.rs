@@ -1,4 +1,4 @@
-//! The hooks with `--external`, around commands of the user's own. No agent runs.
+//! The hooks in sidecar mode, around commands of the user's own. No agent runs.
 
 use std::fs::File;
 use std::process::Command;
@@ -56,8 +56,7 @@ pub fn start_switch(node: &Node, script: &str, timers: &[Timer]) -> Container {
 }
 
 fn spawn_pre_stop(node: &Node, daemon: &str) -> Container {
-    node.pod("theirs")
-        .spawn_pre_stop_with(daemon, &["--external"])
+    node.pod("theirs").spawn_pre_stop_with(daemon, &[])
 }
 
 #[track_caller]

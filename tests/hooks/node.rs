@@ -334,7 +334,7 @@ impl Pod<'_> {
         self.start_container("script", wrap(&UNSHARE, command.args(["-c", script])))
     }
 
-    /// Runs a shell script behind `hook start --external`, on a host that has a kernel datapath.
+    /// Runs a shell script behind `hook start`, on a host that has a kernel datapath.
     pub fn start_external(&self, daemon: &str, script: &str, timers: &[Timer]) -> Container {
         self.start_external_in(&WITH_DATAPATH, daemon, script, timers)
     }
@@ -349,24 +349,24 @@ impl Pod<'_> {
     ) -> Container {
         let mut command = self.hook("start");
         command
-            .args(["--external", daemon, "--", "sh", "-c", script])
+            .args([daemon, "--", "sh", "-c", script])
             .env_remove("POD_UID")
             .env("RUST_LOG", LOG_FILTER)
             .envs(timers.iter().map(|timer| timer.variable()));
         self.start_container(daemon, wrap(wrapper, &command))
     }
 
-    /// Runs `pre-stop --external` in the namespaces of a process.
+    /// Runs the preStop hook of a sidecar mode pod in the namespaces of a process.
     pub fn pre_stop_beside(&self, pid: i32, daemon: &str) -> Outcome {
         let nsenter = ["nsenter", "--pid", "--mount", "--target", &pid.to_string()];
         let mut hook = self.command(&PRE_STOP_SCRIPT);
-        Outcome::capture(&mut wrap(&nsenter, hook.args(["--external", daemon])))
+        Outcome::capture(&mut wrap(&nsenter, hook.arg(daemon)))
     }
 
     fn entrypoint(&self, daemon: &str, flags: &[&str], timers: &[Timer]) -> Command {
         let mut command = self.hook("start");
         command
-            .arg(daemon)
+            .args(["--operator", daemon])
             .args(flags)
             .arg("--")
             .env("RUST_LOG", LOG_FILTER)
@@ -407,17 +407,20 @@ impl Pod<'_> {
     }
 
     pub fn pre_stop(&self, daemon: &str) -> Outcome {
-        Outcome::capture(self.command(&PRE_STOP_SCRIPT).arg(daemon))
+        Outcome::capture(self.command(&PRE_STOP_SCRIPT).args(["--operator", daemon]))
     }
 
     pub fn pre_stop_with_timeout(&self, daemon: &str, seconds: u64) -> Outcome {
         let timeout = format!("--timeout={seconds}");
-        Outcome::capture(self.command(&PRE_STOP_SCRIPT).args([daemon, &timeout]))
+        Outcome::capture(
+            self.command(&PRE_STOP_SCRIPT)
+                .args(["--operator", daemon, &timeout]),
+        )
     }
 
     /// Starts the preStop hook in the background.
     pub fn spawn_pre_stop(&self, daemon: &str) -> Container {
-        self.spawn_pre_stop_with(daemon, &[])
+        self.spawn_pre_stop_with(daemon, &["--operator"])
     }
 
     pub fn spawn_pre_stop_with(&self, daemon: &str, flags: &[&str]) -> Container {

@@ -71,7 +71,7 @@ fn external_hook_does_not_stop_the_next_daemon() {
         [OVSDB, VSWITCHD].map(|daemon| pod.start_with_timers(daemon, &[RESTART_IN_PLACE]));
     node.configure("unix:/nonexistent");
     pod.wait_until_ready(VSWITCHD);
-    let mut hook = pod.spawn_pre_stop_with(OVSDB, &["--external"]);
+    let mut hook = pod.spawn_pre_stop_with(OVSDB, &[]);
     hook.wait_for_next_run("waiting for the hook of ovs-vswitchd");
 
     let first = node.pid(OVSDB);

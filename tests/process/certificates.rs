@@ -266,7 +266,7 @@ impl Fixture {
 /// Starts the entrypoint of the ovn-controller container, as the DaemonSet does.
 fn start_ovn_controller(node: &SimNode) -> Daemon {
     let mut container = DaemonCommand::new("ovn-controller", binaries::ovn_chassis(), &node.dir)
-        .args(["hook", "start", "ovn-controller"])
+        .args(["hook", "start", "--operator", "ovn-controller"])
         .env("POD_UID", &node.pod_uid);
     for (variable, path) in [
         ("OVS_RUNDIR", &node.ovs_rundir),

@@ -24,7 +24,7 @@ pub enum DatabaseError {
 /// What the agent has last observed.
 #[derive(Debug, Default)]
 pub struct Snapshot {
-    /// Whether the agent runs with `--external`.
+    /// Whether the agent runs without `--operator`.
     pub is_sidecar_mode: bool,
     pub chassis_node: OVNChassisNode,
     /// The fields of the spec that hold a default, because this version cannot decode them.

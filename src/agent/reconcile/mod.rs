@@ -109,7 +109,7 @@ pub async fn run<C: Configurator>(
         inputs: Inputs {
             transfer_endpoint: Some(transfers.endpoint()),
             snapshot: Snapshot {
-                is_sidecar_mode: args.external,
+                is_sidecar_mode: !args.operator,
                 ..Snapshot::default()
             },
             ..Inputs::default()

@@ -43,7 +43,7 @@ const STABLE_UPTIME_THRESHOLD: PolicyTimer =
 /// A second crash within this time also terminates the container.
 const CRASH_LOOP_THRESHOLD: Duration = Duration::from_secs(600);
 
-/// The section of `--help` for the flags that `--external` ignores.
+/// The section of `--help` for the flags that have no effect without `--operator`.
 pub const OPERATOR_HEADING: &str = "Options of the operator's pods";
 
 /// The flags of `ovn-chassis hook start` in the operator's pods. The hidden one is for tests.

@@ -30,6 +30,8 @@ use super::pod_options::PodOptions;
 const BINARY_DIRECTORY: &str = "/opt/ovn-chassis";
 /// The script `hooks/pre-stop`. Our image contains it, and the init container installs it.
 const PRE_STOP_HOOK: &str = "/opt/ovn-chassis/hooks/pre-stop";
+/// Tells the agent and the hooks that they run in the operator's pods.
+const OPERATOR_FLAG: &str = "--operator";
 /// Volume names and host paths that every pod mounts. The default database directory is mounted
 /// even if another one is used, because Debian's /etc/openvswitch/conf.db is a link into it.
 const HOST_DIRECTORIES: [(&str, &str); 4] = [
@@ -369,14 +371,15 @@ impl PodBuilder<'_> {
         configured: Option<&ResourceRequirements>,
         requests: Requests,
     ) -> Value {
-        let hook = |verb| [self.binary(), "hook", verb, name];
-        let mut container = self.host_container(name, &hook("start"), capabilities);
-        let pre_stop = [PRE_STOP_HOOK, name];
+        let start = [self.binary(), "hook", "start", OPERATOR_FLAG, name];
+        let ready = [self.binary(), "hook", "ready", name];
+        let pre_stop = [PRE_STOP_HOOK, OPERATOR_FLAG, name];
+        let mut container = self.host_container(name, &start, capabilities);
         container["lifecycle"] = json!({ "preStop": { "exec": { "command": pre_stop } } });
         // Each probe costs an exec, so probe often while the pod starts and rarely later.
         let probe = |period: i32, failures: i32| {
             json!({
-                "exec": { "command": hook("ready") }, "periodSeconds": period, "timeoutSeconds": 10,
+                "exec": { "command": ready }, "periodSeconds": period, "timeoutSeconds": 10,
                 "failureThreshold": failures, "successThreshold": 1,
             })
         };
@@ -390,7 +393,8 @@ impl PodBuilder<'_> {
     }
 
     fn agent(&self) -> Value {
-        let mut agent = self.host_container("agent", &[self.binary(), "agent"], AGENT_CAPABILITIES);
+        let command = [self.binary(), "agent", OPERATOR_FLAG];
+        let mut agent = self.host_container("agent", &command, AGENT_CAPABILITIES);
         agent["restartPolicy"] = json!("Always");
         agent["securityContext"]["readOnlyRootFilesystem"] = json!(true);
         // Unlike the daemons, the agent has a known footprint. The CPU request is its share on a
@@ -595,7 +599,7 @@ mod tests {
         );
         assert_eq!(configured["ovn-controller"]["image"], "own:1");
         assert_eq!(
-            configured["ovn-controller"]["command"][4],
+            configured["ovn-controller"]["command"][5],
             "--allow-downgrade"
         );
         assert!(!configured.contains_key("ovn-version"));

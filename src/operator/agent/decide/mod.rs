@@ -95,7 +95,8 @@ impl State {
     fn plan(&self, inputs: &Inputs) -> (UplinkPlan, SettingsPlan) {
         let snapshot = &inputs.snapshot;
         if snapshot.chassis_node.spec.external {
-            let message = "the OVNChassis has spec.externalPods: start the agent with --external";
+            let message =
+                "the OVNChassis has spec.externalPods: start the agent without --operator";
             return (UplinkPlan::default(), SettingsPlan::invalid(message.into()));
         }
 
