@@ -94,7 +94,7 @@ impl Module {
     }
 }
 
-/// Modules by their path, such as `drain::phase`.
+/// Modules by their path, such as `lifecycle::phase`.
 pub struct ModuleTree(BTreeMap<String, Module>);
 
 impl ModuleTree {

@@ -23,7 +23,7 @@ const CONTROLLER_ORDER: &[&str] = &[
     "central",
     "gateway",
     "identity",
-    "drain",
+    "lifecycle",
     "status",
     "membership",
     "provisioner",
@@ -110,7 +110,7 @@ fn pure_files() -> Vec<PathBuf> {
 fn parser_finds_known_imports() {
     let modules = read_modules("crates/controller/src");
     let imports = modules.imports();
-    for expected in ["drain::phase", "context", "provisioner"] {
+    for expected in ["lifecycle::phase", "context", "provisioner"] {
         assert!(
             imports["node"].contains(expected),
             "the import of {expected} was not found"
@@ -215,7 +215,11 @@ fn folder_imports(modules: &ModuleTree) -> BTreeMap<&str, BTreeSet<String>> {
 #[test]
 fn decision_code_is_pure() {
     let files = pure_files();
-    assert!(files.iter().any(|file| file.ends_with("drain/phase.rs")));
+    assert!(
+        files
+            .iter()
+            .any(|file| file.ends_with("lifecycle/phase.rs"))
+    );
 
     let mut violations = Vec::new();
     for file in files {

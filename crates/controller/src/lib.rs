@@ -8,7 +8,7 @@
 //!                        └──────────── status.lifecycle.phase ◄──────────┘
 //! ```
 //!
-//! To follow a drain, start with [`drain`]. The controller does not run the daemons: that is up to
+//! To follow a drain, start with [`lifecycle`]. The controller does not run the daemons: that is up to
 //! a [`provisioner`].
 //!
 //! This file starts the two reconcilers. [`watches`] fills their caches, and [`triggers`] decides
@@ -28,7 +28,6 @@ mod chassis;
 pub mod context;
 mod databases;
 mod debounce;
-pub mod drain;
 mod drain_blocker;
 mod external;
 #[cfg(any(test, feature = "fixtures"))]
@@ -36,6 +35,7 @@ pub mod fixtures;
 pub mod gateway;
 pub mod health;
 pub mod identity;
+pub mod lifecycle;
 pub mod membership;
 mod metrics;
 mod node;

@@ -15,12 +15,12 @@ use ovn_chassis_runtime::k8s::pods::PodView;
 use ovn_chassis_runtime::k8s::{IndexKey, ObjectKey, call, pods};
 
 use super::context::Context;
-use super::drain::guard::{self, AllowedRole, NodeRoles};
-use super::drain::roles;
 use super::gateway::cached_cloud::CachedCloud;
 use super::gateway::cloud::AssessedNode;
 use super::health::Assessment;
 use super::identity::holders;
+use super::lifecycle::guard::{self, AllowedRole, NodeRoles};
+use super::lifecycle::roles;
 
 /// A node that has an OVNChassisNode in this OVNChassis.
 pub struct Member {

@@ -13,7 +13,7 @@ use ovn_chassis_runtime::k8s::{Cache, IndexKey, ObjectKey, nodes, pods};
 
 use super::context::{Context, SharedState};
 use super::databases::{Change, DatabaseClients, DatabaseConfig, Listener};
-use super::{drain, health};
+use super::{health, lifecycle};
 
 /// The old and the new version of an object. One is `None` if it was created or deleted.
 pub type Versions<'a, K> = [Option<&'a K>; 2];
@@ -78,7 +78,7 @@ pub fn owned_object_changed<K: ResourceExt>(ctx: &Context, _: &K, versions: Vers
 
 pub fn job_changed(ctx: &Context, job: &Job, _: Versions<Job>) {
     ctx.node_reconciler
-        .enqueue(sibling_key(job, drain::jobs::node_name(job)));
+        .enqueue(sibling_key(job, lifecycle::jobs::node_name(job)));
 }
 
 pub fn node_changed(ctx: &Context, node: &Node, versions: Versions<Node>) {

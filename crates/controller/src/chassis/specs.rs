@@ -16,8 +16,8 @@ use ovn_chassis_runtime::ops::fail_point;
 use serde_json::Value;
 
 use crate::context::Context;
-use crate::drain::blocked_removal::{explain_missing_confirmation, explain_obstacle};
-use crate::drain::guard::Cause;
+use crate::lifecycle::blocked_removal::{explain_missing_confirmation, explain_obstacle};
+use crate::lifecycle::guard::Cause;
 use crate::membership::{Member, Membership};
 use crate::provisioner::Plan;
 use crate::resources::node::{chassis_node, with_settings};
@@ -116,7 +116,7 @@ async fn patch_spec(ctx: &Context, node: &OVNChassisNode, patch: Value) -> Resul
 /// Creates the OVNChassisNode of a node.
 ///
 /// If an earlier one was deleted by hand, the node starts with its previous role and system-id.
-/// Only [`crate::drain::roles`] removes a role.
+/// Only [`crate::lifecycle::roles`] removes a role.
 async fn create_chassis_node(
     ctx: &Context,
     chassis: &OVNChassis,

@@ -18,7 +18,7 @@
 //! # A park
 //!
 //! The node reconciler (`node.rs`) repeats this: call [`placement::decide`], store its status if
-//! that has changed, ask `drain::phase::next` for the next action, and take it. Each action is one
+//! that has changed, ask `lifecycle::phase::next` for the next action, and take it. Each action is one
 //! write, after which it starts over. It stops when it has to wait for an event or a timeout.
 //!
 //! In the order of time, where 2 to 5 are repeated for each batch:

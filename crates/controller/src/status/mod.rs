@@ -24,9 +24,9 @@ use ovn_chassis_api::{
 use ovn_chassis_runtime::k8s::cache::UnreadableObject;
 use ovn_chassis_runtime::k8s::pods;
 
-use super::drain::guard;
-use crate::drain::record::render_record;
+use super::lifecycle::guard;
 use crate::health::{self, Assessment};
+use crate::lifecycle::record::render_record;
 
 /// How long a node stays in `status.removedNodes`. A backup that is restored may be weeks old.
 const REMOVED_NODE_RETENTION_PERIOD: SignedDuration = SignedDuration::from_hours(30 * 24);

@@ -17,7 +17,7 @@ use super::acceptance::accepted_status;
 use super::{ChassisFacts, WriteErrors};
 use crate::context::Context;
 use crate::databases::DatabaseClients;
-use crate::drain::record::DrainState;
+use crate::lifecycle::record::DrainState;
 use crate::resources::config_map;
 use crate::status;
 

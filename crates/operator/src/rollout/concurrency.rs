@@ -10,9 +10,9 @@ use k8s_openapi::jiff::Timestamp;
 use ovn_chassis_api::hash::hash8;
 use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::{Change, NodePhase, ParkingCause, UpdateStep};
-use ovn_chassis_controller::drain::blocked_removal::check_successors;
-use ovn_chassis_controller::drain::roles::PortLookup;
 use ovn_chassis_controller::gateway::plan::successors::MovePlan;
+use ovn_chassis_controller::lifecycle::blocked_removal::check_successors;
+use ovn_chassis_controller::lifecycle::roles::PortLookup;
 
 use super::node::{RolloutNode, can_host_ports};
 use super::results::RevisionCounts;

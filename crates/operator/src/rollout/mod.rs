@@ -22,7 +22,7 @@ use ovn_chassis_api::conditions::{ConditionSpec, Outcome};
 use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::reason::RolloutReason;
 use ovn_chassis_api::{Change, NodeFields, RolloutStatus};
-use ovn_chassis_controller::drain::roles::PortLookup;
+use ovn_chassis_controller::lifecycle::roles::PortLookup;
 
 use self::concurrency::{Decision, PendingUpdate};
 use self::node::RolloutNode;

@@ -5,14 +5,14 @@ use std::time::{Duration, Instant};
 
 use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::{LastGateway, Lifecycle, NodePhase};
-use ovn_chassis_controller::drain::phase::{self, Facts, GatewayRows, Next, Work};
-use ovn_chassis_controller::drain::roles;
 use ovn_chassis_controller::fixtures::time;
 use ovn_chassis_controller::gateway::cloud::{AssessedNode, Cloud, Now};
 use ovn_chassis_controller::gateway::moves::preconditions::ClusterActivity;
 use ovn_chassis_controller::gateway::placement::{self, PlacementState};
 use ovn_chassis_controller::gateway::plan::Source;
 use ovn_chassis_controller::health::{Evidence, assess};
+use ovn_chassis_controller::lifecycle::phase::{self, Facts, GatewayRows, Next, Work};
+use ovn_chassis_controller::lifecycle::roles;
 use ovn_chassis_controller::status::tunnels;
 use ovn_chassis_ovn::indexed::NotSynced;
 use ovn_chassis_ovn::northbound::{GatewayIndex, Localnet, PhysicalNetworks};

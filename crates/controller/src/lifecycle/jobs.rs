@@ -175,8 +175,8 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::drain::record::render_record;
     use crate::fixtures::chassis;
+    use crate::lifecycle::record::render_record;
     use crate::resources::jobs::job;
 
     const NOW: Timestamp = Timestamp::UNIX_EPOCH;

@@ -8,10 +8,10 @@ use serde_json::{Value, from_value, json};
 
 use super::Cause::{MassRemoval, SelectorEdit};
 use super::*;
-use crate::drain::blocked_removal::explain_missing_confirmation;
 use crate::fixtures::chassis;
 use crate::fixtures::time;
 use crate::health::{Evidence, assess};
+use crate::lifecycle::blocked_removal::explain_missing_confirmation;
 
 type Outcome = (Role, Option<Cause>);
 
