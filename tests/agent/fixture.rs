@@ -31,7 +31,7 @@ impl Fixture {
     }
 
     fn with_central(test: &str, topology: Topology) -> Self {
-        let mut world = World::new(test, topology);
+        let mut world = World::with_operator(test, topology);
         let service_account = format!("{}-agent", world.chassis);
         let namespace = world.namespace.clone();
         world.kube.create(

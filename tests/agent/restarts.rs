@@ -211,7 +211,7 @@ fn external_agent_clears_flow_restore_wait() {
     let mut fixture = Fixture::applied("agent-external-flag");
     let agent = fixture.world.node_mut(NODE).agent.as_mut().unwrap();
     agent.kill();
-    agent.command.arguments.push("--external".into());
+    agent.command.arguments.retain(|flag| flag != "--operator");
     agent.respawn();
     fixture.wait_condition("Applied", "False/InvalidSettings");
     fixture.patch_spec(serde_json::json!({"external": true}));

@@ -1,4 +1,4 @@
-//! Rolls out, drains, restores and removes gateways while Neutron schedules routers onto them.
+//! Restarts, drains, restores and removes gateways while Neutron schedules routers onto them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -65,6 +65,8 @@ impl Scenario {
         }));
         for node in NODES {
             world.add_node(node, true, true);
+            let mappings = ("ovn-bridge-mappings", "physnet1:br-ex");
+            world.node(node).set_external_ids(&[mappings]);
         }
         world.start_controller(&[], &[]);
         for node in NODES {
@@ -227,28 +229,35 @@ impl Scenario {
         assert!(!chassis.contains(&self.system_ids[1]), "{chassis:?}");
     }
 
-    /// Replaces the OVS pod of an active gateway, and calls `during_restart` while the priority of
-    /// its first port is lowered but the port has not moved yet.
+    /// Stops the switch of an active gateway, and calls `during_restart` while the priority of its
+    /// first port is lowered but the port has not moved yet.
+    ///
+    /// No switch runs here, so the test reports on behalf of the agent and its preStop hook.
     fn roll_out<T>(&mut self, index: usize, during_restart: impl FnOnce(&mut Self) -> T) -> T {
         let node = NODES[index];
         assert!(!self.bound_ports(index).is_empty(), "{node} is not active");
+        let may_stop = |world: &World| {
+            let status = world.chassis_node(node).unwrap()["status"].take();
+            status["lifecycle"]["stopResponse"]["allowed"] == true
+        };
 
         // The restart cannot complete while nothing rebinds the ports.
         self.port_binder = None;
-        let replacement = self.world.stage(node, "ovs");
+        self.world.make_healthy(node);
+        let request = json!({"stopRequest": {"id": 1, "generation": 1}});
+        self.world.merge_node_status(node, request);
 
         self.wait_for_lowered_priorities(index);
         let result = during_restart(self);
         self.wait_for_lowered_priorities(index);
-        assert_eq!(self.world.update_step(node), "Parking");
+        assert!(!may_stop(&self.world));
 
         self.port_binder = Some(fake_chassis::bind_gateway_ports(&self.world));
-        self.world.wait_for_old_pod_deletion(&replacement);
+        poll_until_true("the hook to end", DEFAULT_TIMEOUT, || may_stop(&self.world));
         assert_eq!(self.bound_ports(index), BTreeSet::new());
 
-        self.world.finish_replacement(node, &replacement);
-        self.world.wait_for_step(node, "");
-
+        self.world
+            .merge_node_status(node, json!({"stopRequest": null}));
         poll_until("the ports to return", DEFAULT_TIMEOUT, || {
             let mut rows = self.gateway_rows().into_iter();
             rows.find(|row| row.contains("ovn-chassis"))

@@ -4,9 +4,6 @@
 //! node name to the user info. No controller runs: the tests create its objects themselves.
 
 use serde_json::{Value, json};
-
-use ovn_chassis_api::OVNChassis;
-use ovn_chassis_operator::resources::rbac;
 use test_support::control_plane::PooledControlPlane;
 use test_support::kube_api::{
     KubeApi, NAMESPACE, NODE, OVN_CHASSIS, OVN_CHASSIS_NODE, POD, ROLE_BINDING, RequestError,
@@ -14,10 +11,11 @@ use test_support::kube_api::{
 };
 use test_support::poll_until;
 use test_support::scratch::ScratchDir;
-use test_support::world::DEFAULT_TIMEOUT;
+use test_support::sidecar::grant_permissions;
+use test_support::world::{DEFAULT_TIMEOUT, World};
 
 const CHASSIS: &str = "drain";
-const AGENT_ACCOUNT: &str = "drain-agent";
+const AGENT_ACCOUNT: &str = "chassis";
 const POLICY: &str = "ovn-chassis-agent-own-node";
 
 type ApiResult = Result<Value, RequestError>;
@@ -64,22 +62,12 @@ impl Fixture {
         &self.control_plane.admin
     }
 
-    /// Creates an OVNChassis, and the ServiceAccount and RoleBinding that the controller would.
+    /// Creates an OVNChassis, and the permissions of the example.
     fn create_chassis(&self, namespace: &str) {
-        let object = json!({
-            "metadata": {"name": CHASSIS},
-            "spec": {
-                "centralRef": {"name": "central"},
-                "nodeSelector": {"openstack.c5c3.io/chassis": "true"},
-            },
-        });
-        let created = self.admin().create(OVN_CHASSIS, namespace, object);
-        let chassis: OVNChassis = serde_json::from_value(created).unwrap();
-
-        let account = serde_json::to_value(rbac::agent_service_account(&chassis)).unwrap();
-        let binding = serde_json::to_value(rbac::agent_role_binding(&chassis)).unwrap();
-        self.admin().create(SERVICE_ACCOUNT, namespace, account);
-        self.admin().create(ROLE_BINDING, namespace, binding);
+        let object =
+            json!({"metadata": {"name": CHASSIS}, "spec": World::chassis_spec(&json!({}))});
+        self.admin().create(OVN_CHASSIS, namespace, object);
+        grant_permissions(self.admin(), namespace);
     }
 
     fn create_chassis_node(&self, namespace: &str, node: &str) {
@@ -145,7 +133,7 @@ impl Fixture {
     }
 }
 
-fn named(name: &str) -> Value {
+pub fn named(name: &str) -> Value {
     json!({"metadata": {"name": name}})
 }
 
@@ -153,7 +141,7 @@ fn new_chassis_node(node: &str) -> Value {
     json!({"metadata": {"name": node}, "spec": {"chassisName": CHASSIS, "nodeName": node}})
 }
 
-fn cluster_role_ref(name: &str) -> Value {
+pub fn cluster_role_ref(name: &str) -> Value {
     json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": name})
 }
 
@@ -198,7 +186,7 @@ fn assert_error(result: ApiResult, code: u16, expected: &str) {
 
 /// Asserts that RBAC rejected the request.
 #[track_caller]
-fn assert_forbidden(result: ApiResult) {
+pub fn assert_forbidden(result: ApiResult) {
     assert_error(result, 403, "forbidden");
 }
 
@@ -309,7 +297,7 @@ fn policy_limits_broad_role_binding() {
         .map(|name| json!({"kind": "ServiceAccount", "name": name, "namespace": namespace}));
     let binding = json!({
         "metadata": {"name": "too-broad"},
-        "roleRef": cluster_role_ref(rbac::AGENT_CLUSTER_ROLE),
+        "roleRef": cluster_role_ref("ovn-chassis-agent"),
         "subjects": subjects,
     });
     for target in [namespace, other_namespace] {
@@ -378,47 +366,4 @@ fn controller_has_least_privilege() {
     assert_forbidden(controller.try_create(NODE, "", named("x")));
     assert_forbidden(controller.try_delete(NODE, "", node));
     assert_forbidden(controller.try_delete(OVN_CHASSIS, namespace, CHASSIS));
-
-    // It may write only its own copies of the certificates.
-    let labels = json!({"app.kubernetes.io/managed-by": "ovn-chassis-controller"});
-    let copy = json!({"metadata": {"name": "a-node-tls", "labels": labels}});
-    let mut token = copy.clone();
-    token["type"] = json!("kubernetes.io/service-account-token");
-    token["metadata"]["annotations"] = json!({"kubernetes.io/service-account.name": "default"});
-    assert_forbidden(controller.try_create(SECRET, namespace, token));
-    assert_forbidden(controller.try_create(SECRET, namespace, named("a-node-tls")));
-    controller.try_create(SECRET, namespace, copy).unwrap();
-    fixture.admin().create(SECRET, namespace, named("foreign"));
-    assert_forbidden(controller.try_delete(SECRET, namespace, "foreign"));
-
-    // It may change and delete only its own pods.
-    for (name, labels) in [("own", labels), ("foreign", json!({}))] {
-        let containers = json!([{"name": "main", "image": "none.example/pod"}]);
-        let pod = json!({
-            "metadata": {"name": name, "labels": labels},
-            "spec": {"containers": containers},
-        });
-        fixture.admin().create(POD, namespace, pod);
-    }
-    let labels = json!({"app.kubernetes.io/managed-by": "ovn-chassis-controller"});
-    let labels = json!({"metadata": {"labels": labels}});
-    assert_forbidden(controller.try_merge(POD, namespace, "foreign", "", &labels));
-    assert_forbidden(controller.try_delete(POD, namespace, "foreign"));
-    controller.try_delete(POD, namespace, "own").unwrap();
-
-    // It may bind the agents' role, with the OVNChassis as the owner, and no other role.
-    let admin_binding = json!({
-        "metadata": {"name": "admin"},
-        "roleRef": cluster_role_ref("cluster-admin"),
-        "subjects": [],
-    });
-    assert_forbidden(controller.try_create(ROLE_BINDING, namespace, admin_binding));
-
-    let chassis = controller.try_get(OVN_CHASSIS, namespace, CHASSIS).unwrap();
-    let chassis: OVNChassis = serde_json::from_value(chassis).unwrap();
-    let mut agent_binding = serde_json::to_value(rbac::agent_role_binding(&chassis)).unwrap();
-    agent_binding["metadata"]["name"] = json!("second");
-    controller
-        .try_create(ROLE_BINDING, namespace, agent_binding)
-        .unwrap();
 }

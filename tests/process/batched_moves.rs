@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::json;
 use test_support::central::Topology;
 use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
-use test_support::{poll_until_true, timers};
+use test_support::{Mode, poll_until_true, timers};
 
 use crate::cli::{assert_command, assert_exit, spawn_in_namespace};
 use crate::cordon::{PARK_ANNOTATION, annotate, wait_for_phase, wait_for_reason};
@@ -23,7 +23,16 @@ pub fn gateways<const N: usize>(
     flags: &[&str],
     timers: &[timers::Timer],
 ) -> (World, [String; N]) {
-    let mut world = World::new(nodes[0], Topology::default().without_northd());
+    gateways_in(Mode::Sidecar, nodes, flags, timers)
+}
+
+pub fn gateways_in<const N: usize>(
+    mode: Mode,
+    nodes: [&str; N],
+    flags: &[&str],
+    timers: &[timers::Timer],
+) -> (World, [String; N]) {
+    let mut world = World::in_mode(mode, nodes[0], Topology::default().without_northd());
     for timer in timers {
         world.use_timer(*timer);
     }
@@ -35,7 +44,7 @@ pub fn gateways<const N: usize>(
     }
     for node in nodes {
         world.wait_gateway(node);
-        world.node_mut(node).agent.as_mut().unwrap().kill();
+        world.stop_agent(node);
         report(&world, node, &[]);
     }
 

@@ -5,16 +5,14 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-
-use crate::crd_protection::{CHASSIS_CRD, NODE_CRD, SCHEMA, is_protected, lift_protection};
-use test_support::central::Topology;
 use test_support::control_plane::ControlPlane;
 use test_support::daemon::{CommandError, run};
-use test_support::kube_api::{CRD, DAEMON_SET, NAMESPACE, OVN_CHASSIS, POD};
-use test_support::proxy::ProxyMode;
+use test_support::kube_api::{CRD, NAMESPACE, OVN_CHASSIS};
 use test_support::scratch::ScratchDir;
-use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, SYSTEM_NAMESPACE, World};
-use test_support::{binaries, poll_until, poll_until_true};
+use test_support::world::{DEFAULT_TIMEOUT, SYSTEM_NAMESPACE, World};
+use test_support::{binaries, poll_until_true};
+
+use crate::crd_protection::{CHASSIS_CRD, NODE_CRD, SCHEMA, is_protected, lift_protection};
 
 pub const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/chart");
 const MANIFESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/manifests");
@@ -47,12 +45,12 @@ fn helm_template(args: &[&str]) -> Result<String, CommandError> {
     run(&mut command, COMMAND_TIMEOUT)
 }
 
-fn render_objects(args: &[&str]) -> Vec<Value> {
+pub fn render_objects(args: &[&str]) -> Vec<Value> {
     serde_saphyr::from_multiple(&helm_template(args).unwrap()).unwrap()
 }
 
 #[track_caller]
-fn find_kind<'a>(objects: &'a [Value], kind: &str) -> &'a Value {
+pub fn find_kind<'a>(objects: &'a [Value], kind: &str) -> &'a Value {
     objects
         .iter()
         .find(|object| object["kind"] == kind)
@@ -314,80 +312,4 @@ fn alerts_pass_promtool_tests() {
             "{alert} needs one test in which it fires and one in which it does not"
         );
     }
-}
-
-/// Creates the controller's Pod from the chart, with a pull secret and the pull policy `Never`.
-/// The controller runs as a plain process here, and only reads this object.
-fn create_controller_pod(world: &World, name: &str) {
-    let objects = render_objects(&[
-        "--namespace",
-        SYSTEM_NAMESPACE,
-        "--set",
-        "imagePullSecrets[0].name=registry",
-        "--set",
-        "image.pullPolicy=Never",
-    ]);
-    let mut pod = find_kind(&objects, "Deployment")["spec"]["template"].clone();
-    pod["metadata"]["name"] = json!(name);
-
-    // A service mesh injects its proxy as the first container.
-    let proxy = json!({
-        "name": "proxy",
-        "image": "mesh.example/proxy",
-        "imagePullPolicy": "Always",
-    });
-    let containers = pod["spec"]["containers"].as_array_mut().unwrap();
-    containers.insert(0, proxy);
-    world.kube.create(POD, SYSTEM_NAMESPACE, pod);
-}
-
-#[track_caller]
-fn assert_pull_settings(pod_spec: &Value) {
-    assert_eq!(pod_spec["imagePullSecrets"], json!([{"name": "registry"}]));
-    for field in ["initContainers", "containers"] {
-        for container in pod_spec[field].as_array().into_iter().flatten() {
-            let name = &container["name"];
-            assert_eq!(container["imagePullPolicy"], "Never", "{name}");
-        }
-    }
-}
-
-#[test]
-fn pull_settings_reach_all_pods() {
-    const NODE: &str = "private-a";
-    const CONTROLLER_POD: &str = "controller-of-private";
-    let mut world = World::new("private", Topology::default().without_northd());
-    create_controller_pod(&world, CONTROLLER_POD);
-    world.create_chassis(json!({"image": {"repository": "registry.example/ovn", "tag": "v1"}}));
-    world.add_node(NODE, true, true);
-    world.start_controller(
-        &["--job-deadline-seconds", "3"],
-        &[("POD_NAME", CONTROLLER_POD)],
-    );
-    world.start_agent(NODE);
-    world.wait_applied(NODE);
-
-    for suffix in ["ovs", "ovn-controller"] {
-        let name = format!("{}-{suffix}", world.chassis);
-        let daemon_set = poll_until("the DaemonSet", DEFAULT_TIMEOUT, || {
-            world
-                .kube
-                .get(DAEMON_SET, &world.namespace, &name)
-                .ok_or("missing")
-        });
-        assert_pull_settings(&daemon_set["spec"]["template"]["spec"]);
-    }
-
-    // A failed Job gets a pod that prints the cause.
-    let id = world.recorded_system_id(NODE);
-    world.seed_gateway_ports("lr0", 1, &[(&id, 1)]);
-    world.central.northbound.set_proxy_mode(ProxyMode::Cut);
-    world.label(NODE, &[(GATEWAY_LABEL, None)]);
-    let job = world.wait_job("evacuate", NODE, "Failed");
-
-    let uid = job["metadata"]["uid"].as_str().unwrap();
-    let selector = format!("batch.kubernetes.io/controller-uid={uid}");
-    let pods = world.kube.list(POD, &world.namespace, &selector);
-    assert_eq!(pods.len(), 1);
-    assert_pull_settings(&pods[0]["spec"]);
 }

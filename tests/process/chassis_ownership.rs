@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 
 use serde_json::{Value, json};
-
 use test_support::central::Topology;
 use test_support::kube_api::{NAMESPACE, NODE, OVN_CENTRAL, OVN_CHASSIS, OVN_CHASSIS_NODE};
+use test_support::sidecar::grant_permissions;
 use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World, hash8};
 use test_support::{poll_until, poll_until_true};
 
@@ -17,21 +17,14 @@ fn world_with_gateways(test: &str, nodes: &[&str]) -> World {
     World::ready(test, Topology::default().without_northd(), nodes, nodes)
 }
 
-fn patch_spec(world: &World, spec: Value) {
-    let patch = json!({"spec": spec});
-    world
-        .kube
-        .merge(OVN_CHASSIS, &world.namespace, &world.chassis, patch);
-}
-
-fn delete_chassis(world: &World) {
+pub fn delete_chassis(world: &World) {
     world
         .kube
         .delete(OVN_CHASSIS, &world.namespace, &world.chassis);
 }
 
 #[track_caller]
-fn wait_for_chassis_deletion(world: &World) {
+pub fn wait_for_chassis_deletion(world: &World) {
     poll_until_true("the OVNChassis to be deleted", DEFAULT_TIMEOUT, || {
         world.chassis_object().is_null()
     });
@@ -94,6 +87,7 @@ fn create_second_namespace(world: &World) -> String {
     let kube = &world.kube;
     let namespace = format!("{}-two", world.namespace);
     kube.create(NAMESPACE, "", json!({"metadata": {"name": namespace}}));
+    grant_permissions(kube, &namespace);
     world.write_client_secret(&namespace, "central-client");
     let central = json!({"metadata": {"name": "central"}, "spec": {}});
     kube.create(OVN_CENTRAL, &namespace, central);
@@ -116,7 +110,7 @@ fn assert_takeover(world: &World, namespace: &str) {
     let first_label = world.owner_label(SHARED_NODE).unwrap();
     world.seed_gateway_ports("lr0", 2, &[(&id, 2)]);
 
-    let spec = World::chassis_spec(&json!({"encapType": "vxlan"}));
+    let spec = World::chassis_spec(&json!({"drain": {"transferConnections": true}}));
     let second = json!({"metadata": {"name": "second"}, "spec": spec});
     kube.create(OVN_CHASSIS, namespace, second);
     let owner = format!("{}/{}", world.namespace, world.chassis);
@@ -136,8 +130,8 @@ fn assert_takeover(world: &World, namespace: &str) {
 
     assert!(second["status"]["nodes"].is_null(), "{}", second["status"]);
     assert_eq!(world.owner_label(SHARED_NODE), Some(first_label));
-    let encap_type = world.node(SHARED_NODE).external_id("ovn-encap-type");
-    assert_eq!(encap_type, "geneve");
+    let chassis_node = world.chassis_node(SHARED_NODE).unwrap();
+    assert_eq!(chassis_node["spec"]["transferConnections"], Value::Null);
     assert_eq!(world.central.gateway_rows().len(), 2);
     if namespace != world.namespace {
         assert_eq!(kube.get(OVN_CHASSIS_NODE, namespace, SHARED_NODE), None);
@@ -190,57 +184,4 @@ fn orphan_policy_keeps_rows() {
     assert_eq!(object["metadata"]["labels"][CHASSIS_LABEL], "true");
     assert_eq!(world.central.chassis_names(), [id]);
     assert_eq!(world.central.gateway_rows().len(), 2);
-}
-
-#[test]
-fn drain_policy_removes_rows() {
-    let nodes = ["policy-a", "policy-b"];
-    let topology = Topology::default().without_northd();
-    let world = World::ready("drain-policy", topology, &nodes, &["policy-a"]);
-    patch_spec(&world, json!({"deletionPolicy": "Drain"}));
-    let ids = nodes.map(|node| world.recorded_system_id(node));
-    for id in &ids {
-        world.central.seed_chassis(&[id]);
-    }
-    world.seed_gateway_ports("lr0", 2, &[(&ids[0], 2), ("foreign", 1)]);
-
-    delete_chassis(&world);
-    wait_for_chassis_deletion(&world);
-
-    assert!(world.central.chassis_names().is_empty());
-    assert_eq!(world.central.gateway_rows(), ["foreign", "foreign"]);
-}
-
-/// With `--cascade=foreground`, the garbage collector deletes the OVNChassisNodes immediately.
-#[test]
-fn drain_policy_survives_cascade() {
-    let node = "cascade-a";
-    let mut world = world_with_gateways("cascade", &[node]);
-    patch_spec(&world, json!({"deletionPolicy": "Drain"}));
-    let id = world.recorded_system_id(node);
-    world.central.seed_chassis(&[&id]);
-    world.seed_gateway_ports("lr0", 1, &[(&id, 2)]);
-
-    world.controllers[0].kill();
-    delete_chassis(&world);
-    world.kube.delete(OVN_CHASSIS_NODE, &world.namespace, node);
-    world.start_controller(&[], &[]);
-    wait_for_chassis_deletion(&world);
-
-    assert!(world.central.chassis_names().is_empty());
-    assert!(world.central.gateway_rows().is_empty());
-    assert_eq!(world.owner_label(node), None);
-}
-
-#[test]
-fn drain_policy_allows_namespace_deletion() {
-    let node = "terminating-a";
-    let world = world_with_gateways("terminating", &[node]);
-    patch_spec(&world, json!({"deletionPolicy": "Drain"}));
-
-    world.kube.delete(NAMESPACE, "", &world.namespace);
-    delete_chassis(&world);
-    wait_for_chassis_deletion(&world);
-
-    assert_eq!(world.owner_label(node), None);
 }

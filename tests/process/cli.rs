@@ -5,16 +5,15 @@ use std::process::{Child, Command, Stdio};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
-
-use crate::cordon::{make_healthy, wait_for_ports};
-use crate::gateways::bind_port;
-use crate::make_before_break::{move_ports, priorities, wait_lowered};
 use test_support::binaries::{ovn_chassis, tool};
 use test_support::central::Topology;
-use test_support::daemon::DaemonCommand;
 use test_support::kube_api::{NODE, OVN_CHASSIS};
 use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 use test_support::{poll_until, poll_until_true};
+
+use crate::cordon::wait_for_ports;
+use crate::gateways::bind_port;
+use crate::make_before_break::{move_ports, priorities, wait_lowered};
 
 /// Starts the binary. Backtraces are enabled to check that errors still take one line.
 pub fn spawn(world: &World, args: &str) -> Child {
@@ -56,24 +55,6 @@ pub fn assert_exit(child: Child, code: i32, expected: &[&str]) -> String {
     output
 }
 
-/// Reports a node's daemons as ready. The agent is killed first, because it has no datapath here
-/// and would overwrite the conditions.
-fn make_ready(world: &mut World, node: &str) {
-    world.wait_applied(node);
-    world.node_mut(node).agent.as_mut().unwrap().kill();
-    let conditions = ["Applied", "OVSReady", "ControllerReady"].map(|type_| {
-        json!({
-            "type": type_,
-            "status": "True",
-            "reason": "Test",
-            "message": "",
-            "lastTransitionTime": "2026-01-01T00:00:00Z",
-        })
-    });
-    world.merge_node_status(node, json!({"conditions": conditions, "reportedBy": null}));
-    world.report_idle(node);
-}
-
 /// Creates two gateways. The first hosts the port `lr0-p0`, and the second is its successor.
 fn gateway_pair(test: &str, nodes: [&str; 2]) -> (World, [String; 2]) {
     let world = World::ready(test, Topology::default().without_northd(), &nodes, &nodes);
@@ -92,7 +73,8 @@ fn fetch_label(world: &World, node: &str, label: &str) -> Value {
 fn status_fails_without_the_databases() {
     let topology = Topology::default().without_northd();
     let mut world = World::ready("no-central", topology, &["isolated-a"], &[]);
-    make_ready(&mut world, "isolated-a");
+    world.wait_applied("isolated-a");
+    world.make_healthy("isolated-a");
 
     world.write_central_status(false);
     world.wait_condition("CentralReady", "False", "CentralNotReady");
@@ -104,7 +86,8 @@ fn status_fails_without_the_databases() {
 fn status_fails_without_a_controller() {
     let topology = Topology::default().without_northd();
     let mut world = World::ready("no-leader", topology, &["leaderless-a"], &[]);
-    make_ready(&mut world, "leaderless-a");
+    world.wait_applied("leaderless-a");
+    world.make_healthy("leaderless-a");
     assert_command(&world, "status", 0, &[]);
 
     world.controllers[0].terminate(DEFAULT_TIMEOUT);
@@ -120,24 +103,6 @@ fn status_fails_without_a_controller() {
         let (_, output) = wait_for_output(spawn_in_namespace(&world, "status"));
         output.contains("no controller is running")
     });
-}
-
-#[test]
-fn watch_shows_the_end_of_a_rollout() {
-    let node = "watched-a";
-    let mut world = World::ready("watch", Topology::default().without_northd(), &[node], &[]);
-    let replacement = world.stage(node, "ovs");
-    world.wait_condition("RolloutReady", "True", "RolloutProgressing");
-
-    let watch = DaemonCommand::new("watch", ovn_chassis(), &world.node(node).dir)
-        .args(["status", "--watch", "-n", &world.namespace])
-        .path_env("KUBECONFIG", &world.control_plane.admin_kubeconfig)
-        .start();
-    let wait_for = |line| poll_until_true(line, DEFAULT_TIMEOUT, || watch.log().contains(line));
-    wait_for("RolloutProgressing");
-
-    world.finish_replacement(node, &replacement);
-    wait_for("RolloutComplete");
 }
 
 #[test]
@@ -186,6 +151,7 @@ fn drain_and_undrain() {
     poll_until_true("the gateway label", DEFAULT_TIMEOUT, || {
         fetch_label(&world, "command-a", GATEWAY_LABEL) == "true"
     });
+    world.start_agent("command-a");
     world.wait_gateway("command-a");
     assert_command(
         &world,
@@ -193,7 +159,8 @@ fn drain_and_undrain() {
         1,
         &["command-a  gateway", "1 node not ready", "command-a: "],
     );
-    make_ready(&mut world, "command-a");
+    world.wait_applied("command-a");
+    world.make_healthy("command-a");
     assert_exit(
         undrain,
         0,
@@ -385,7 +352,7 @@ fn disruptive_drain_needs_force() {
 
     bind_port(&world, "lr0-p0", &id);
     wait_for_ports(&world, "cut-a", json!([{"count": 1, "ports": ["lr0-p0"]}]));
-    world.node_mut("cut-a").agent.as_mut().unwrap().kill();
+    world.stop_agent("cut-a");
     world.merge_node_status(
         "cut-a",
         json!({"workloads": 2, "workloadPorts": ["tap1", "tap2"], "internalPorts": ["o-hm0"]}),
@@ -495,7 +462,7 @@ fn park_survives_interruptions() {
     );
 
     for node in ["parked-a", "parked-b"] {
-        make_healthy(&mut world, node);
+        world.make_healthy(node);
     }
     let unpark = spawn_in_namespace(&world, "unpark parked-a parked-b");
     move_ports(&world, &["lr0-p0"], &a);
@@ -525,24 +492,6 @@ fn drain_reports_orphaned_node() {
         ],
     );
     assert!(world.central.chassis_names().contains(&a));
-}
-
-#[test]
-fn drain_survives_chassis_deletion() {
-    let (world, [a, b]) = gateway_pair("leaves-all", ["leaves-a", "leaves-b"]);
-    let policy = json!({"spec": {"deletionPolicy": "Drain"}});
-    world
-        .kube
-        .merge(OVN_CHASSIS, &world.namespace, &world.chassis, policy);
-
-    let drain = spawn_in_namespace(&world, "drain leaves-a");
-    wait_lowered(&world, &a);
-    world
-        .kube
-        .delete(OVN_CHASSIS, &world.namespace, &world.chassis);
-    bind_port(&world, "lr0-p0", &b);
-    assert_exit(drain, 0, &["node/leaves-a drained"]);
-    assert!(!world.central.chassis_names().contains(&a));
 }
 
 /// Starts `kubectl ovn-chassis` with the world's directory on the `PATH`, and no kubeconfig.

@@ -1,13 +1,10 @@
 //! Clusters in which policies reject our objects, or other tools change them.
 
 use serde_json::{Value, json};
-
 use test_support::central::Topology;
-use test_support::kube_api::{
-    CONFIG_MAP, DAEMON_SET, JOB, Kind, OVN_CHASSIS, RESOURCE_QUOTA, ROLE_BINDING, SERVICE_ACCOUNT,
-};
+use test_support::kube_api::{JOB, Kind, RESOURCE_QUOTA};
+use test_support::poll_until;
 use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
-use test_support::{poll_until, poll_until_true};
 
 const NODE: &str = "node-a";
 
@@ -68,76 +65,4 @@ fn runs_when_jobs_are_rejected() {
         .kube
         .delete(RESOURCE_QUOTA, &world.namespace, "no-jobs");
     world.wait_evacuated(NODE);
-}
-
-/// Fetches an object without the metadata that the API server maintains.
-fn fetch_content(world: &World, kind: Kind, name: &str) -> Option<Value> {
-    let mut object = world.kube.get(kind, &world.namespace, name)?;
-    object["metadata"] = json!({
-        "labels": object["metadata"]["labels"],
-        "ownerReferences": object["metadata"]["ownerReferences"],
-    });
-    Some(object)
-}
-
-#[test]
-fn owned_objects_are_restored() {
-    let world = World::ready(
-        "restored",
-        Topology::default().without_northd(),
-        &[NODE],
-        &[],
-    );
-    let pod_edit = json!({"spec": {"template": {"spec": {"hostNetwork": false}}}});
-    assert_restored(&world, ROLE_BINDING, "agent", json!({"subjects": []}));
-    assert_restored(
-        &world,
-        CONFIG_MAP,
-        "nodes",
-        json!({"data": {NODE: "edited"}}),
-    );
-    assert_restored(&world, DAEMON_SET, "ovs", pod_edit.clone());
-    assert_restored(&world, DAEMON_SET, "ovn-controller", pod_edit);
-
-    // The agent has its permissions again.
-    let edit = json!({"spec": {"encapType": "vxlan"}});
-    world
-        .kube
-        .merge(OVN_CHASSIS, &world.namespace, &world.chassis, edit);
-    world.node(NODE).wait_external_id("ovn-encap-type", "vxlan");
-    world.wait_applied(NODE);
-
-    // Last, because deleting it invalidates the agent's token.
-    assert_restored(
-        &world,
-        SERVICE_ACCOUNT,
-        "agent",
-        json!({"automountServiceAccountToken": true}),
-    );
-}
-
-/// Edits, unlabels, disowns and deletes an object, and waits for its restoration after each.
-fn assert_restored(world: &World, kind: Kind, suffix: &str, edit: Value) {
-    let name = format!("{}-{suffix}", world.chassis);
-    let original = poll_until(&name, DEFAULT_TIMEOUT, || {
-        fetch_content(world, kind, &name).ok_or("missing")
-    });
-
-    for patch in [
-        Some(edit),
-        Some(json!({"metadata": {"labels": null}})),
-        Some(json!({"metadata": {"ownerReferences": null}})),
-        None,
-    ] {
-        let what = format!("{} {name} to be restored after {patch:?}", kind.kind);
-        match patch {
-            Some(patch) => {
-                world.kube.merge(kind, &world.namespace, &name, patch);
-            }
-            None => world.kube.delete(kind, &world.namespace, &name),
-        }
-        poll_until_true(&what, DEFAULT_TIMEOUT, || {
-            fetch_content(world, kind, &name).as_ref() == Some(&original)
-        });
-    }
 }

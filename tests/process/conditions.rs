@@ -2,13 +2,13 @@
 //! once they are fixed.
 
 use serde_json::{Value, json};
-
-use crate::history;
 use test_support::central::Topology;
 use test_support::control_plane::base64;
 use test_support::kube_api::{CONFIG_MAP, JOB, OVN_CENTRAL, SECRET};
 use test_support::poll_until;
 use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
+
+use crate::history;
 
 const NODE: &str = "node-a";
 const CENTRAL: &str = "central";
@@ -188,4 +188,30 @@ fn config_map_edits_are_reverted() {
     assert_eq!(record["gateway"], true, "{record}");
     assert!(record["leaving"].is_null(), "{record}");
     assert!(world.job("evacuate", NODE).is_none());
+}
+
+#[test]
+fn rejects_certificate_of_another_service() {
+    let mut world = World::new(
+        "impostor",
+        Topology::default().with_relay().without_northd(),
+    );
+    // The relay serves the same database, with a certificate from the same CA.
+    let relay_port = world.central.relay.as_ref().unwrap().proxy.port;
+    let relay = format!("ssl:127.0.0.1:{relay_port}");
+    patch_central_status(&world, json!({"southbound": {"internalDbAddress": relay}}));
+    world.create_chassis(json!({}));
+    world.start_controller(&[], &[]);
+
+    let expected = format!("central-sb.{}.svc.cluster.local", world.namespace);
+    world.wait_condition_message(
+        "CentralReady",
+        "False",
+        "DatabaseNotReachable",
+        &["is not valid for", &expected],
+    );
+
+    world.write_central_status(true);
+    world.wait_connected("OVN_Southbound", 0);
+    world.wait_condition("CentralReady", "True", "CentralResolved");
 }

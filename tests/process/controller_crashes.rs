@@ -8,17 +8,17 @@ use std::path::Path;
 
 use nix::sys::signal::Signal;
 use serde_json::json;
-
-use crate::history;
-use crate::monitoring::scrape;
 use test_support::central::{Database, Topology};
-use test_support::kube_api::{JOB, LEASE, ROLE_BINDING, SERVICE_ACCOUNT};
+use test_support::kube_api::{JOB, LEASE, ROLE_BINDING};
 use test_support::logs::wait_for_count;
 use test_support::monitor::RowMonitor;
-use test_support::poll_until;
 use test_support::world::{
     CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, SYSTEM_NAMESPACE, World, job_has_condition,
 };
+use test_support::{poll_until, repository_root};
+
+use crate::history;
+use crate::monitoring::scrape;
 
 const NODE: &str = "crash-a";
 
@@ -28,7 +28,7 @@ const PORT_MOVE_FAIL_POINTS: [&str; 3] =
     ["before-lowering", "priority-lowered", "priority-restored"];
 
 /// Collects the fail points in the sources under `directory`, so that new ones are always tested.
-fn collect_fail_points(directory: &Path, names: &mut BTreeSet<String>) {
+pub fn collect_fail_points(directory: &Path, names: &mut BTreeSet<String>) {
     for entry in fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
@@ -93,14 +93,6 @@ fn monitor_table(database: &Database, table: &str, column: &str) -> RowMonitor {
 
 /// Starts the node's agent and waits until the node is a configured gateway.
 fn join_node(world: &mut World) {
-    let account = format!("{}-agent", world.chassis);
-    fail_over_on_crash(world, |world| {
-        world
-            .kube
-            .get(SERVICE_ACCOUNT, &world.namespace, &account)
-            .is_some()
-    });
-
     world.start_agent(NODE);
     fail_over_on_crash(world, |world| {
         let record = world.node_status(NODE).unwrap_or_default();
@@ -188,13 +180,9 @@ fn run_node_lifecycle(fail_point: &str) -> bool {
 
 #[test]
 fn recovers_from_every_fail_point() {
-    let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("crates");
+    let sources = repository_root().join("crates/controller/src");
     let mut fail_points = BTreeSet::new();
-    for name in ["controller", "operator"] {
-        collect_fail_points(&sources.join(name).join("src"), &mut fail_points);
-    }
-    // `rollout_order` crashes at these.
-    fail_points.retain(|name| !crate::rollout_order::FAIL_POINTS.contains(&name.as_str()));
+    collect_fail_points(&sources, &mut fail_points);
     assert!(fail_points.len() >= 5, "found only {fail_points:?}");
 
     let mut missed = Vec::new();

@@ -2,15 +2,16 @@
 
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
+use test_support::central::Topology;
+use test_support::kube_api::{NODE, OVN_CHASSIS, OVN_CHASSIS_NODE, POD, RESOURCE_QUOTA};
+use test_support::proxy::ProxyMode;
+use test_support::sidecar::pod_name;
+use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
+use test_support::{Mode, poll_until, poll_until_true, timers};
 
 use crate::cluster_policies::forbid_creation;
 use crate::gateways::{VACATED_SETTLE_PERIOD, bind_port};
 use crate::make_before_break::{priorities, wait_lowered, wait_restored};
-use test_support::central::Topology;
-use test_support::kube_api::{NODE, OVN_CHASSIS, OVN_CHASSIS_NODE, POD, RESOURCE_QUOTA};
-use test_support::proxy::ProxyMode;
-use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
-use test_support::{poll_until, poll_until_true, timers};
 
 pub const PARK_ANNOTATION: &str = "ovn.openstack.c5c3.io/park";
 const FORCE_DRAIN_ANNOTATION: &str = "ovn.openstack.c5c3.io/force-drain";
@@ -76,13 +77,6 @@ pub fn wait_for_ports(world: &World, node: &str, expected: Value) {
     });
 }
 
-/// Gives the node a ready pod and a healthy agent report. A parked node needs both to get its
-/// traffic back.
-pub fn make_healthy(world: &mut World, node: &str) {
-    let pod = world.add_daemon_pod(node, "ovs");
-    world.fake_healthy_agent(node, &pod);
-}
-
 fn timestamp_ago(age: SignedDuration) -> String {
     (Timestamp::now() - age).to_string()
 }
@@ -100,7 +94,17 @@ fn fail_pod(world: &World, pod: &str) {
 /// Creates two gateways with this `spec.drain`, and returns their system-ids. The first hosts the
 /// port `lr0-p0` with priority 9, and the second is its successor with priority 3.
 pub fn gateway_pair(test: &str, nodes: [&str; 2], drain: Value) -> (World, [String; 2]) {
-    let world = World::ready(test, Topology::default().without_northd(), &nodes, &nodes);
+    gateway_pair_in(Mode::Sidecar, test, nodes, drain)
+}
+
+pub fn gateway_pair_in(
+    mode: Mode,
+    test: &str,
+    nodes: [&str; 2],
+    drain: Value,
+) -> (World, [String; 2]) {
+    let world = World::in_mode(mode, test, Topology::default().without_northd());
+    let world = world.with_nodes(&nodes, &nodes);
     set_drain_spec(&world, drain);
 
     let [a, b] = nodes.map(|node| world.recorded_system_id(node));
@@ -143,7 +147,7 @@ fn cordon_moves_traffic_and_back() {
     );
     assert_eq!(priorities(&world, &a), [0]);
 
-    make_healthy(&mut world, "cordon-a");
+    world.make_healthy("cordon-a");
     wait_restored(&world, &a, &[9]);
     bind_port(&world, "lr0-p0", &a);
     wait_for_phase(&world, "cordon-a", "Active");
@@ -170,32 +174,8 @@ fn cordoned_successor_gets_no_ports() {
 
     // The port moves as soon as its successor is available.
     set_cordoned(&world, "both-b", false);
-    make_healthy(&mut world, "both-b");
+    world.make_healthy("both-b");
     wait_lowered(&world, &a);
-}
-
-#[test]
-fn unpark_respects_rollout_order() {
-    let nodes = ["unpark-a", "unpark-b"];
-    let topology = Topology::default().without_northd();
-    let mut world = World::ready("unpark-rollout", topology, &nodes, &["unpark-a"]);
-    annotate(&world, "unpark-a", PARK_ANNOTATION, Some("true"));
-    wait_for_phase(&world, "unpark-a", "Parked");
-
-    // The rollout stalls on the other node, whose new pod never reports.
-    let replacement = world.stage("unpark-b", "ovs");
-    world.wait_for_old_pod_deletion(&replacement);
-
-    world.add_outdated_pod("unpark-a", "ovs");
-    annotate(&world, "unpark-a", PARK_ANNOTATION, None);
-    wait_for_phase(&world, "unpark-a", "Active");
-
-    // The gateway is active again, but was never updated.
-    let versions = world.recorder.object_history(OVN_CHASSIS_NODE, "unpark-a");
-    assert!(!versions.is_empty());
-    for version in versions {
-        assert_eq!(version.object["spec"]["currentUpdate"], Value::Null);
-    }
 }
 
 #[test]
@@ -240,7 +220,7 @@ fn ports_are_grouped_by_successor() {
 fn warns_about_disconnected_vms() {
     let node = "vms-a";
     let mut world = World::ready("vms", Topology::default().without_northd(), &[node], &[]);
-    world.node_mut(node).agent.as_mut().unwrap().kill();
+    world.stop_agent(node);
     let status = json!({"workloads": 3});
     world.merge_node_status(node, status);
 
@@ -259,7 +239,7 @@ fn warns_about_disconnected_vms() {
 #[test]
 fn failed_successor_is_unlisted() {
     let (world, _) = gateway_pair("next-fails", ["fails-a", "fails-b"], json!({}));
-    let pod = world.add_daemon_pod("fails-b", "ovs");
+    let pod = pod_name("fails-b");
     let with_successor = json!([{"next": "fails-b", "count": 1, "ports": ["lr0-p0"]}]);
     wait_for_ports(&world, "fails-a", with_successor);
 
@@ -278,7 +258,7 @@ fn failed_successor_is_unlisted() {
 fn drain_is_blocked_if_successor_fails() {
     let drain = json!({"lastGateway": "Block"});
     let (world, [a, b]) = gateway_pair("late-hold", ["late-a", "late-b"], drain);
-    let pod = world.add_daemon_pod("late-b", "ovs");
+    let pod = pod_name("late-b");
     world.label("late-a", &[(GATEWAY_LABEL, None)]);
     wait_lowered(&world, &a);
 
@@ -345,7 +325,7 @@ fn blocked_drain_keeps_node_parked() {
     annotate(&world, "node-a", PARK_ANNOTATION, Some("true"));
     bind_port(&world, "lr0-p0", &b);
     wait_for_phase(&world, "node-a", "Parked");
-    make_healthy(&mut world, "node-a");
+    world.make_healthy("node-a");
     let before = priorities(&world, &a);
 
     world.label("node-a", &[(GATEWAY_LABEL, None)]);

@@ -1,10 +1,12 @@
 //! Removing a node deletes its own rows from both databases and changes nothing else.
 //!
 //! The databases are dumped and compared with OVN's own tools.
+
 use serde_json::{Value, json};
 use test_support::central::{Central, Topology};
 use test_support::poll_until;
 use test_support::scratch::ScratchDir;
+use test_support::sidecar::pod_name;
 use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 
 /// A column that holds the name of a chassis.
@@ -202,21 +204,16 @@ fn removal_deletes_only_own_rows() {
     let nodes = ["contents-a.example", "contents-b"];
     let leaving = nodes[0];
     // Without ovn-northd, only our controller and ovn-controller write to the databases.
-    let topology = Topology::raft().with_relay().without_northd();
+    let topology = Topology::raft().without_northd();
     let mut world = World::ready("contents", topology, &nodes, &nodes);
     let [a, b] = nodes.map(|node| world.recorded_system_id(node));
-    let relay_port = world.central.relay.as_ref().unwrap().proxy.port;
-    assert_eq!(
-        world.node(leaving).external_id("ovn-remote"),
-        format!("ssl:127.0.0.1:{relay_port}")
-    );
+    world.keep_pods();
 
     for node in world.nodes.values_mut() {
         node.start_ovn_controller(&world.central);
     }
     seed_foreign_chassis(&world.central, leaving);
     seed_northbound(&world.central, &a, &b);
-    let pods = ["ovs", "ovn-controller"].map(|component| world.add_daemon_pod(leaving, component));
     poll_until("both chassis to register", DEFAULT_TIMEOUT, || {
         let names = world.central.southbound_names("chassis_private");
         if names.contains(&a) && names.contains(&b) {
@@ -238,9 +235,7 @@ fn removal_deletes_only_own_rows() {
         world.owner_label(leaving).map_or(Ok(()), Err)
     });
     world.node_mut(leaving).stop_ovn_controller();
-    for pod in &pods {
-        world.force_delete_pod(pod);
-    }
+    world.force_delete_pod(&pod_name(leaving));
     world.wait_removed(leaving);
     assert_eq!(dump_southbound(&world.central), southbound);
     assert_eq!(dump_northbound(&world.central), northbound);

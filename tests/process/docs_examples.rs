@@ -1,4 +1,5 @@
 //! Runs the shell commands of the documentation, page by page, as a reader would.
+
 use std::panic::AssertUnwindSafe;
 use std::path::Path;
 use std::process::Command;
@@ -9,29 +10,32 @@ use serde_json::{Value, json};
 use test_support::central::Topology;
 use test_support::control_plane::schemaless_crd;
 use test_support::daemon::{CommandError, run};
-use test_support::kube_api::{CRD, OVN_CHASSIS, OVN_CHASSIS_NODE, POD};
+use test_support::kube_api::{CRD, OVN_CHASSIS};
 use test_support::world::World;
 use test_support::{binaries, repository_root, runtime};
 
-use crate::gateways::bind_port;
-use crate::scale::simulate_agents;
+use crate::simulated_agents::simulate_agents;
 
 const COPY_TIMEOUT: Duration = Duration::from_secs(10);
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(240);
 const SIMULATION_INTERVAL: Duration = Duration::from_millis(300);
 
 /// The pages, in the order in which they run against one cluster.
-const PAGES: [&str; 10] = [
+const PAGES: [&str; 6] = [
     "docs/install.md",
-    "docs/operator/README.md",
     "README.md",
-    "docs/operator/upgrade.md",
-    "docs/operator/rollouts.md",
     "docs/monitoring.md",
-    "docs/operator/migrate.md",
     DRAIN_PAGE,
     "docs/troubleshooting.md",
     "docs/security.md",
+];
+
+/// The same for a cluster with the operator.
+pub const OPERATOR_PAGES: [&str; 4] = [
+    "docs/operator/README.md",
+    "docs/operator/upgrade.md",
+    "docs/operator/rollouts.md",
+    "docs/operator/migrate.md",
 ];
 
 /// Only its `bash` block runs here. The others run in the module `maintenance`.
@@ -130,80 +134,20 @@ pub fn run_script(world: &World, script: &str) -> Result<String, CommandError> {
     run(&mut command, SCRIPT_TIMEOUT)
 }
 
-/// Runs `test` while a thread simulates OVN for `ports` and the OVS DaemonSet for `nodes`.
-pub fn with_simulated_nodes<T>(
-    world: &World,
-    nodes: &[&str],
-    ports: &[&str],
-    test: impl FnOnce() -> T,
-) -> T {
+/// Runs `test` while a thread calls `simulate` again and again.
+pub fn with_simulation<T>(mut simulate: impl FnMut() + Send, test: impl FnOnce() -> T) -> T {
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        scope.spawn(|| simulate_nodes(world, nodes, ports, &stop));
+        scope.spawn(|| {
+            while !stop.load(Ordering::Relaxed) {
+                simulate();
+                std::thread::sleep(SIMULATION_INTERVAL);
+            }
+        });
         let result = std::panic::catch_unwind(AssertUnwindSafe(test));
         stop.store(true, Ordering::Relaxed);
         result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
-}
-
-fn simulate_nodes(world: &World, nodes: &[&str], ports: &[&str], stop: &AtomicBool) {
-    let mut bindings = vec![String::new(); ports.len()];
-
-    while !stop.load(Ordering::Relaxed) {
-        for (port, bound_to) in ports.iter().zip(&mut bindings) {
-            let preferred = preferred_chassis(world, port);
-            if !preferred.is_empty() && preferred != *bound_to {
-                bind_port(world, port, &preferred);
-                *bound_to = preferred;
-            }
-        }
-        for node in nodes {
-            sync_pods(world, node);
-        }
-        std::thread::sleep(SIMULATION_INTERVAL);
-    }
-}
-
-/// Returns the chassis with the highest priority for `port`, or an empty string if it has none.
-fn preferred_chassis(world: &World, port: &str) -> String {
-    let rows = world.central.nbctl(&["lrp-get-gateway-chassis", port]);
-    let row_name = rows.split_whitespace().next().unwrap_or_default();
-    let suffix = row_name.strip_prefix(port).unwrap_or_default();
-    suffix.trim_start_matches(['-', '_']).to_owned()
-}
-
-/// Keeps an `ovs` pod on `node` while that has the owner label, and lets a replacement take over.
-fn sync_pods(world: &World, node: &str) {
-    let is_selected = world.owner_label(node).is_some();
-    let name_of = |pod: &Value| pod["metadata"]["name"].as_str().unwrap().to_owned();
-    let replacement = world.find_replacement(node, "ovs");
-    if let Some(pod) = replacement.filter(|pod| pod["spec"]["nodeName"].is_null()) {
-        world.run_pod(&name_of(&pod), node);
-    }
-
-    let mut pods = world
-        .kube
-        .list(POD, &world.namespace, "app.kubernetes.io/component=ovs");
-    pods.retain(|pod| pod["spec"]["nodeName"] == node);
-    pods.retain(|pod| {
-        let is_running = is_selected && pod["metadata"]["deletionTimestamp"].is_null();
-        if !is_running {
-            world.force_delete_pod(&name_of(pod));
-        }
-        is_running
-    });
-    match pods.as_slice() {
-        [] if is_selected => _ = world.add_daemon_pod(node, "ovs"),
-        [pod] => {
-            let report = json!({"status": {"reportedBy": pod["metadata"]["uid"]}});
-            // The node may have left meanwhile.
-            let _ =
-                world
-                    .kube
-                    .try_merge(OVN_CHASSIS_NODE, &world.namespace, node, "status", &report);
-        }
-        _ => {}
-    }
 }
 
 /// Turns a code block into a script that can run here, filling in upper-case `placeholders`.
@@ -234,11 +178,11 @@ pub fn adapt_block(block: &str, placeholders: &[(&str, &str)]) -> String {
     script
 }
 
-/// Runs all shell blocks of [`PAGES`] and returns their output. Panics at the end if any failed.
-fn run_pages(world: &World, placeholders: &[(&str, &str)]) -> String {
+/// Runs all shell blocks of `pages` and returns their output. Panics at the end if any failed.
+pub fn run_pages(world: &World, pages: &[&str], placeholders: &[(&str, &str)]) -> String {
     let mut outputs = Vec::new();
     let mut errors = Vec::new();
-    for page in PAGES {
+    for &page in pages {
         let language = if page == DRAIN_PAGE { "bash" } else { "sh" };
         for block in read_code_blocks(page, language) {
             match run_script(world, &adapt_block(&block, placeholders)) {
@@ -271,7 +215,8 @@ fn commands_run_in_order() {
         let crd = schemaless_crd("monitoring.coreos.com", "v1", kind);
         world.kube.create(CRD, "", crd);
     }
-    world.create_node_object("node-a", false, false);
+    world.create_chassis(json!({}));
+    world.create_node_object("node-a", true, true);
     world.create_node_object("node-b", true, false);
     world.central.seed_chassis(&["leftover"]);
     world.start_controller(&[], &[]);
@@ -286,23 +231,20 @@ fn commands_run_in_order() {
         ("SYSTEM_ID", "leftover"),
         ("ID", "leftover"),
     ];
-    let output = with_simulated_nodes(&world, &["node-a", "node-b"], &[], || {
-        run_pages(&world, &placeholders)
-    });
+    world.wait_condition("Ready", "True", "AllReady");
+    let output = run_pages(&world, &PAGES, &placeholders);
     agent_task.abort();
 
     for expected in [
         "node/node-a drained",
         "node/node-a undrained",
-        "2 of 2 nodes ready",
+        "1 of 1 nodes ready",
         "Wrote ovn-chassis-support-",
     ] {
         assert!(output.contains(expected), "{expected:?} is not in {output}");
     }
     assert_eq!(world.chassis_node("node-a"), None);
     assert!(world.central.chassis_names().is_empty());
-    let node_b = world.chassis_node("node-b").unwrap();
-    assert_eq!(node_b["spec"]["overwriteSettings"], true);
 
     let image_path = "jsonpath={.items[0].spec.template.spec.containers[0].image}";
     let image = kubectl(
@@ -330,9 +272,10 @@ fn commands_run_in_order() {
 
 #[test]
 fn exceptions_are_still_needed() {
-    let commands = PAGES
-        .map(|page| read_code_blocks(page, "sh").concat())
-        .concat();
+    let pages = PAGES.into_iter().chain(OPERATOR_PAGES);
+    let commands: String = pages
+        .flat_map(|page| read_code_blocks(page, "sh"))
+        .collect();
     for prefix in SKIPPED_PREFIXES {
         assert!(
             commands.lines().any(|line| line.starts_with(prefix)),
@@ -357,8 +300,8 @@ fn every_page_is_tested() {
         entries.map(move |entry| format!("{directory}/{}", entry.unwrap().file_name().display()))
     });
     for page in pages {
-        let is_tested =
-            PAGES.contains(&page.as_str()) || TESTED_SEPARATELY.contains(&page.as_str());
+        let tested = [&PAGES[..], &OPERATOR_PAGES, &TESTED_SEPARATELY].concat();
+        let is_tested = tested.contains(&page.as_str());
         if is_tested || !page.ends_with(".md") {
             continue;
         }
@@ -377,21 +320,21 @@ fn every_page_is_tested() {
 fn spec_snippets_are_valid() {
     let world = World::with_guide_names(Topology::default().without_northd());
     world.create_chassis(json!({}));
+    let pages = ["docs/drain.md", "docs/failover.md"];
+    check_spec_snippets(&world, &pages);
+}
+
+/// Asserts that the API server accepts each snippet of `pages` as a patch of the OVNChassis.
+pub fn check_spec_snippets(world: &World, pages: &[&str]) {
     let path = OVN_CHASSIS.path(&world.namespace, &world.chassis);
     let url = format!("{path}?dryRun=All&fieldValidation=Strict");
 
-    let pages = [
-        "docs/drain.md",
-        "docs/failover.md",
-        "docs/operator/settings.md",
-        "docs/operator/security.md",
-    ];
     let snippets: Vec<_> = pages
-        .into_iter()
+        .iter()
         .flat_map(|page| read_code_blocks(page, "yaml"))
         .filter(|block| block.starts_with("spec:"))
         .collect();
-    assert!(snippets.len() > 4, "{snippets:?}");
+    assert!(snippets.len() >= pages.len(), "{snippets:?}");
 
     for snippet in snippets {
         let patch: Value = serde_saphyr::from_str(&snippet).unwrap();

@@ -1,4 +1,5 @@
 //! A blocked drain fails at its deadline, reports the cause, and does not affect other nodes.
+
 use std::sync::mpsc::{TryRecvError, channel};
 
 use k8s_openapi::jiff::Timestamp;
@@ -283,7 +284,7 @@ fn down_node_blocks_no_other_drain() {
     let [down, healthy] = nodes;
     // The deadline is longer than the test's timeouts, so the first drain stays pending throughout.
     let mut world = start_gateways("node-down", &nodes, "300", &[]);
-    world.node_mut(down).agent.as_mut().unwrap().kill();
+    world.stop_agent(down);
     world.node_mut(down).database.kill();
     world.label(down, &[(GATEWAY_LABEL, None)]);
     poll_until_true("the first drain to start", DEFAULT_TIMEOUT, || {

@@ -1,7 +1,9 @@
-//! Runs the kubectl commands of the drain guide against the controller and a real agent.
+//! Runs the kubectl commands of the drain guide against the controller, a real agent and its hooks.
+
 use std::process::Command;
 use std::time::Duration;
 
+use rstest::rstest;
 use serde_json::json;
 use test_support::central::Topology;
 use test_support::daemon::run;
@@ -9,8 +11,8 @@ use test_support::world::{DEFAULT_TIMEOUT, World, hash8};
 use test_support::{binaries, poll_until, poll_until_true};
 
 use crate::gateways::has_gateway_flag;
+use crate::sidecar::{Cloud, NODE};
 
-const NODE: &str = "guide-a";
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(90);
 
 const FIND_NODE: &str = r#"
@@ -98,48 +100,34 @@ fn assert_last_line(world: &World, script: &str, expected: &str) {
     assert_eq!(output.lines().last(), Some(expected), "{output}");
 }
 
-/// Starts a world with the guide's names and one gateway. Returns it with the node's system ID.
-fn guide_world(controller_arguments: &[&str]) -> (World, String) {
-    let mut world = World::with_guide_names(Topology::default());
-    world.create_chassis(json!({}));
-    world.add_node(NODE, true, true);
-    world.start_controller(controller_arguments, &[]);
-    world.start_agent(NODE);
-    world.wait_applied(NODE);
+/// Follows the guide up to the removal of the chassis label. The gateway shares its three ports
+/// with `other_gateways`.
+pub fn start_drain(world: &World, other_gateways: &[(&str, u32)]) {
     let id = world.recorded_system_id(NODE);
-    (world, id)
-}
-
-/// Drains and removes a gateway that shares its three ports with `other_gateways`.
-fn follow_guide(other_gateways: &[(&str, u32)]) {
-    let (mut world, id) = guide_world(&[]);
     let mut gateways = vec![(id.as_str(), 5)];
     gateways.extend(other_gateways);
     world.seed_gateway_ports("lr0", 2, &gateways);
     world.seed_ha_group("lr0", "group0", &gateways);
-    let node = world.nodes.get_mut(NODE).unwrap();
-    node.start_ovn_controller(&world.central);
     poll_until_true("the chassis to register", DEFAULT_TIMEOUT, || {
         world.central.chassis_names() == [id.as_str()]
     });
-    let pods = ["ovs", "ovn-controller"].map(|component| world.add_daemon_pod(NODE, component));
 
-    let output = run_step(&world, FIND_NODE);
+    let output = run_step(world, FIND_NODE);
     assert_eq!(output.trim(), format!("{NODE} -> {}", hash8(NODE)));
 
-    run_step(&world, EVACUATE);
-    assert_last_line(&world, SHOW_GATEWAY_STATUS, "[true ]");
+    run_step(world, EVACUATE);
+    assert_last_line(world, SHOW_GATEWAY_STATUS, "[true ]");
     let rows = world.central.gateway_rows();
     assert!(!rows.contains(&id), "{rows:?}");
     assert_eq!(rows.len(), 3 * other_gateways.len());
-    assert!(!has_gateway_flag(&world, NODE));
+    assert!(!has_gateway_flag(world, NODE));
 
-    run_step(&world, REMOVE_CHASSIS_LABEL);
+    run_step(world, REMOVE_CHASSIS_LABEL);
     let entry = poll_until(
         "the ConfigMap to mark the node as leaving",
         DEFAULT_TIMEOUT,
         || {
-            let entry = run_step(&world, SHOW_CONFIG_MAP_ENTRY);
+            let entry = run_step(world, SHOW_CONFIG_MAP_ENTRY);
             if entry.trim_end().ends_with("LEAVING=true]") {
                 Ok(entry)
             } else {
@@ -153,37 +141,41 @@ fn follow_guide(other_gateways: &[(&str, u32)]) {
         [id.as_str()],
         "the chassis must stay registered while its pods run"
     );
+}
 
-    // Act as the kubelet: without the owner label, the daemons stop and the pods terminate.
-    poll_until("the owner label to be removed", DEFAULT_TIMEOUT, || {
-        world.owner_label(NODE).map_or(Ok(()), Err)
-    });
-    world.node_mut(NODE).stop_ovn_controller();
-    for pod in &pods {
-        world.force_delete_pod(pod);
-    }
-
-    assert_last_line(&world, WAIT_FOR_DEREGISTRATION, "[ 0]");
-    assert_last_line(&world, SHOW_CONFIG_MAP_ENTRY, "[]");
-    assert_last_line(&world, WAIT_FOR_IDLE, "[MaintenanceIdle]");
+/// Follows the rest of the guide, once the node's pods are gone.
+pub fn finish_drain(world: &World) {
+    assert_last_line(world, WAIT_FOR_DEREGISTRATION, "[ 0]");
+    assert_last_line(world, SHOW_CONFIG_MAP_ENTRY, "[]");
+    assert_last_line(world, WAIT_FOR_IDLE, "[MaintenanceIdle]");
     for table in ["chassis", "chassis_private", "encap"] {
         assert!(world.central.southbound_names(table).is_empty(), "{table}");
     }
 }
 
-#[test]
-fn drains_one_of_two_gateways() {
-    follow_guide(&[("foreign", 1)]);
-}
+#[rstest]
+#[case::one_of_two_gateways(&[("foreign", 1)])]
+#[case::only_gateway(&[])]
+fn drains(#[case] other_gateways: &[(&str, u32)]) {
+    let mut cloud = Cloud::new();
+    cloud.install("chassis");
+    cloud.start_agent();
+    cloud.world.wait_gateway(NODE);
 
-#[test]
-fn drains_the_only_gateway() {
-    follow_guide(&[]);
+    start_drain(&cloud.world, other_gateways);
+    cloud.delete_pod();
+    finish_drain(&cloud.world);
 }
 
 #[test]
 fn retries_a_failed_job() {
-    let (world, id) = guide_world(&["--job-deadline-seconds", "8"]);
+    let mut world = World::with_guide_names(Topology::default());
+    world.create_chassis(json!({}));
+    world.add_node(NODE, true, true);
+    world.start_controller(&["--job-deadline-seconds", "8"], &[]);
+    world.start_agent(NODE);
+    world.wait_applied(NODE);
+    let id = world.recorded_system_id(NODE);
     world.seed_gateway_ports("lr0", 1, &[(&id, 1)]);
     let job = world.job_name("evacuate", NODE);
 

@@ -6,9 +6,8 @@ use serde_json::{Value, json};
 use test_support::central::Topology;
 use test_support::daemon::run;
 use test_support::kube_api::OVN_CENTRAL;
-use test_support::poll_until;
-use test_support::timers;
-use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
+use test_support::world::{DEFAULT_TIMEOUT, World};
+use test_support::{poll_until, timers};
 
 use crate::cli::{assert_command, assert_exit, spawn_in_namespace};
 use crate::cordon::{wait_for_ports, wait_for_reason};
@@ -45,7 +44,7 @@ pub fn report(world: &World, node: &str, failed: &[&str]) {
             tunnels.first().map(|_| "BFD is down"),
         ),
     ];
-    let status = json!({"conditions": conditions, "failedNetworks": networks, "reportedBy": null});
+    let status = json!({"conditions": conditions, "failedNetworks": networks});
     world.report_idle(node);
     world.merge_node_status(node, status);
 }
@@ -63,11 +62,13 @@ pub fn gateways<const N: usize>(test: &str, nodes: [&str; N]) -> (World, [String
     world.start_controller(&[], &[]);
     for node in nodes {
         world.add_node(node, true, true);
+        let mappings = ("ovn-bridge-mappings", "physnet1:br-1,physnet2:br-2");
+        world.node(node).set_external_ids(&[mappings]);
         world.start_agent(node);
     }
     for node in nodes {
         world.wait_gateway(node);
-        world.node_mut(node).agent.as_mut().unwrap().kill();
+        world.stop_agent(node);
         report(&world, node, &[]);
     }
 
@@ -153,7 +154,9 @@ fn carrier_loss_moves_ports() {
     let (mut world, [a, _]) = gateways("carrier", ["carrier-a", "carrier-b"]);
     let node = world.node_mut("carrier-a");
     for (bridge, port) in [("br-1", "eth1"), ("br-2", "eth2")] {
-        let command = format!("add-port {bridge} {port} -- set interface {port} type=dummy");
+        let command = format!(
+            "add-br {bridge} -- add-port {bridge} {port} -- set interface {port} type=dummy"
+        );
         node.vsctl(&command.split(' ').collect::<Vec<_>>());
     }
     let _vswitchd = node.start_vswitchd();
@@ -264,29 +267,6 @@ fn unhealthy_gateway_is_no_successor() {
     report(&world, "next-c", &[]);
     report(&world, "next-a", &["physnet1"]);
     wait_for_priorities(&world, &[&a, &b, &c], &[0, 0, 3]);
-}
-
-#[test]
-fn gateway_waits_for_declared_uplink() {
-    let node = "first-a";
-    let mut world = World::new("first", Topology::default().without_northd());
-    let mapping = json!({"physicalNetwork": "physnet1", "bridge": "br-1", "interface": "absent0"});
-    world.create_chassis(json!({"bridgeMappings": [mapping]}));
-    world.add_node(node, true, true);
-    world.start_controller(&[], &[]);
-    world.start_agent(node);
-    wait_for_reason(&world, node, "Active", "WaitingForUplinks");
-    assert!(!has_gateway_flag(&world, node));
-
-    world.node_mut(node).agent.as_mut().unwrap().kill();
-    report(&world, node, &[]);
-    wait_for_reason(&world, node, "Active", "SettingsChanged");
-    world.node_mut(node).agent.as_mut().unwrap().respawn();
-    world.wait_gateway(node);
-
-    // The missing uplink does not block the node's own drain.
-    world.label(node, &[(GATEWAY_LABEL, None)]);
-    world.wait_evacuated(node);
 }
 
 /// Reports the state of a probe of `physnet1`.

@@ -2,12 +2,12 @@
 
 use serde_json::{Value, json};
 use test_support::central::Topology;
-use test_support::kube_api::OVN_CHASSIS;
 use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 use test_support::{poll_until, poll_until_true};
 
-use crate::scale::{applied_status, simulate_agents};
+use crate::gateways::patch_spec;
 use crate::sidecar::{Cloud, selecting};
+use crate::simulated_agents::{applied_status, simulate_agents};
 
 const NODE: &str = "node-a";
 
@@ -42,19 +42,12 @@ pub fn check_health(object: &Value) -> &'static str {
 }
 
 #[track_caller]
-fn wait_for_health(world: &World, expected: &str) {
+pub fn wait_for_health(world: &World, expected: &str) {
     poll_until(expected, DEFAULT_TIMEOUT, || {
         let object = world.chassis_object();
         let is_done = check_health(&object) == expected;
         is_done.then_some(()).ok_or(object["status"].to_string())
     });
-}
-
-fn edit_spec(world: &World, spec: Value) {
-    let patch = json!({"spec": spec});
-    world
-        .kube
-        .merge(OVN_CHASSIS, &world.namespace, &world.chassis, patch);
 }
 
 #[test]
@@ -79,28 +72,11 @@ fn new_chassis_is_in_progress_until_its_daemons_work() {
     assert_eq!(check_health(&world.chassis_object()), "Current");
     assert_eq!(kstatus(&world.chassis_object()), "InProgress");
 
-    edit_spec(&world, json!({"drain": {"lastGateway": "Block"}}));
+    patch_spec(&world, json!({"drain": {"lastGateway": "Block"}}));
     world.wait_condition("Reconciling", "True", "CentralNotReady");
     world.write_central_status(true);
     wait_for_health(&world, "Current");
     agents.abort();
-}
-
-#[test]
-fn chassis_without_its_operator_has_failed() {
-    let mut world = World::new("kstatus-stalled", Topology::default().without_northd());
-    world.create_chassis(json!({}));
-    world.has_operator = false;
-    world.start_controller(&[], &[]);
-    wait_for_health(&world, "Failed");
-
-    edit_spec(&world, json!({"drain": {"lastGateway": "Block"}}));
-    wait_for_health(&world, "Failed");
-
-    world.has_operator = true;
-    world.controllers[0].terminate(DEFAULT_TIMEOUT);
-    world.start_controller(&[], &[]);
-    wait_for_health(&world, "Current");
 }
 
 #[test]
@@ -109,10 +85,13 @@ fn edit_is_in_progress_until_the_agents_have_applied_it() {
     world.create_node_object(NODE, true, false);
     world.create_chassis(json!({}));
     world.start_controller(&[], &[]);
+    let pod = world.ensure_pod(NODE);
     let report_until_current = || {
         poll_until_true("the spec to be applied", DEFAULT_TIMEOUT, || {
             if let Some(chassis_node) = world.chassis_node(NODE) {
-                world.merge_node_status(NODE, applied_status(&chassis_node));
+                let mut status = applied_status(&chassis_node);
+                status["reportedBy"] = pod["metadata"]["uid"].clone();
+                world.merge_node_status(NODE, status);
             }
             check_health(&world.chassis_object()) == "Current"
         });
@@ -120,7 +99,7 @@ fn edit_is_in_progress_until_the_agents_have_applied_it() {
     report_until_current();
 
     let select_gateways =
-        |selector| edit_spec(&world, json!({"gateway": {"nodeSelector": selector}}));
+        |selector| patch_spec(&world, json!({"gateway": {"nodeSelector": selector}}));
     select_gateways(json!({GATEWAY_LABEL: null, CHASSIS_LABEL: "true"}));
     world.wait_condition_message("Reconciling", "True", "DaemonSetProgressing", &[NODE]);
     report_until_current();
@@ -128,7 +107,7 @@ fn edit_is_in_progress_until_the_agents_have_applied_it() {
     select_gateways(json!({"example.org/typo": "true"}));
     world.wait_condition("Stalled", "True", "RemovalBlocked");
 
-    edit_spec(&world, json!({"fabric": {}}));
+    patch_spec(&world, json!({"fabric": {}}));
     world.wait_condition("Stalled", "True", "UnsupportedField");
     assert_eq!(check_health(&world.chassis_object()), "Failed");
 }
@@ -141,10 +120,10 @@ fn edit_that_selects_no_pods_stays_in_progress() {
     let world = &cloud.world;
     wait_for_health(world, "Current");
 
-    edit_spec(world, selecting("typo"));
+    patch_spec(world, selecting("typo"));
     world.wait_condition("NodesReady", "False", "PodsNotSelected");
     assert_eq!(check_health(&world.chassis_object()), "InProgress");
 
-    edit_spec(world, selecting("chassis"));
+    patch_spec(world, selecting("chassis"));
     wait_for_health(world, "Current");
 }

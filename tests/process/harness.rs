@@ -1,4 +1,5 @@
 //! Smoke tests for the test harness: its servers work, and its fault injection has an effect.
+
 use std::process::Command;
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use test_support::node::SimNode;
 use test_support::proxy::ProxyMode;
 use test_support::scratch::ScratchDir;
 use test_support::world::DEFAULT_TIMEOUT;
-use test_support::{poll_until, poll_until_true};
+use test_support::{Mode, poll_until, poll_until_true};
 
 const NBCTL_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -29,7 +30,7 @@ fn api_server_serves_kubectl() {
 fn raft_survives_leader_crash() {
     let directory = ScratchDir::new("smoke-raft");
     let mut central = Central::start(Topology::raft().with_relay(), directory.path());
-    let mut node = SimNode::start("n1", directory.join("n1"));
+    let mut node = SimNode::start("n1", directory.join("n1"), Mode::Sidecar);
     let relay_port = central.relay.as_ref().unwrap().proxy.port;
     node.vsctl(&[
         "set",

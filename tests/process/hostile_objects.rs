@@ -4,10 +4,10 @@
 use serde_json::{Value, json};
 use test_support::central::Topology;
 use test_support::kube_api::{
-    CONFIG_MAP, CRD, DAEMON_SET, EVENT, JOB, KubeApi, NAMESPACE, NODE, OVN_CHASSIS_NODE, POD,
-    SERVICE_ACCOUNT,
+    CONFIG_MAP, CRD, JOB, KubeApi, NAMESPACE, NODE, OVN_CHASSIS_NODE, POD, SERVICE_ACCOUNT,
 };
 use test_support::logs::wait_for_count;
+use test_support::sidecar::{pod_manifest, pod_name};
 use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 use test_support::{poll_until, poll_until_true};
 
@@ -15,17 +15,17 @@ use crate::cli::{assert_command, spawn, wait_for_output};
 use crate::failover::{gateways, report};
 use crate::gateways::{bind_port, has_gateway_flag, patch_spec};
 use crate::make_before_break::wait_lowered;
-use crate::misconfiguration::set_scheduled_pods;
 use crate::monitoring::scrape;
 
 /// Kubernetes accepts this time, and the library that decodes timestamps does not.
-const LAST_SECOND: &str = "9999-12-31T23:59:59Z";
+pub const LAST_SECOND: &str = "9999-12-31T23:59:59Z";
 
+/// The labels of the selected pods, and of the controller's objects.
 fn our_labels(world: &World) -> Value {
     json!({
+        "app": "chassis",
         "app.kubernetes.io/name": "ovn-chassis",
         "app.kubernetes.io/instance": world.chassis,
-        "app.kubernetes.io/component": "ovs",
         "app.kubernetes.io/managed-by": "ovn-chassis-controller",
     })
 }
@@ -156,7 +156,7 @@ fn compromised_node_harms_no_other() {
     });
     kubelet.create(POD, &namespace, mirror);
 
-    let pod = world.add_daemon_pod(node, "ovs");
+    let pod = pod_name(node);
     let ready = json!({"type": "Ready", "status": "True", "lastProbeTime": LAST_SECOND});
     let container = json!({"name": "main", "ready": true, "restartCount": 0});
     let status = json!({"conditions": [ready], "containerStatuses": vec![container; 5000]});
@@ -200,8 +200,7 @@ fn compromised_node_harms_no_other() {
     assert_eq!(chassis_node["spec"]["role"], "Gateway");
     assert_eq!(chassis_node["spec"]["machine"], Value::Null);
 
-    // Its finalizer holds the pod.
-    world.force_delete_pod(&pod);
+    // The pod's finalizer will keep it from being deleted.
     assert_failover_and_drain(&mut world, "rogue-a", "rogue-b", node);
 }
 
@@ -217,8 +216,11 @@ fn hoarded_pods_take_bounded_memory() {
     // The DaemonSet replaces each pod that the kubelet deletes and never confirms as gone.
     let kubelet = world.control_plane.kubelet("hoard-b");
     let status = json!({"message": "<".repeat((POD_KB / 6) << 10)});
-    for _ in 0..PODS {
-        let pod = world.add_daemon_pod("hoard-b", "ovn-controller");
+    for index in 0..PODS {
+        let pod = format!("hoarded-{index}");
+        let mut manifest = pod_manifest("hoard-b");
+        manifest["metadata"]["name"] = json!(pod);
+        world.kube.create(POD, &world.namespace, manifest);
         kubelet.delete(POD, &world.namespace, &pod);
         kubelet.merge_status(POD, &world.namespace, &pod, status.clone());
     }
@@ -230,37 +232,6 @@ fn hoarded_pods_take_bounded_memory() {
         .memory_kb("VmHWM")
         .saturating_sub(before);
     assert!(growth < PODS * POD_KB, "grew by {growth} KiB");
-}
-
-#[test]
-fn unreadable_event_hides_no_other() {
-    let node = "events-a";
-    let world = World::ready("events", Topology::default().without_northd(), &[node], &[]);
-    let name = format!("{}-ovs", world.chassis);
-    let set = poll_until("the DaemonSet", DEFAULT_TIMEOUT, || {
-        world
-            .kube
-            .get(DAEMON_SET, &world.namespace, &name)
-            .ok_or("not found")
-    });
-    let uid = &set["metadata"]["uid"];
-
-    // The last one is not on the first page of the list.
-    let kubelet = world.control_plane.kubelet(node);
-    let mut events = vec![(LAST_SECOND, "forged"); 10];
-    events.push(("2026-01-01T00:00:00Z", "exceeded quota"));
-    for (index, (time, message)) in events.into_iter().enumerate() {
-        let event = json!({
-            "metadata": {"name": format!("event-{index:02}")},
-            "involvedObject": {"kind": "DaemonSet", "namespace": world.namespace, "uid": uid},
-            "reason": "FailedCreate",
-            "message": message,
-            "lastTimestamp": time,
-        });
-        kubelet.create(EVENT, &world.namespace, event);
-    }
-    set_scheduled_pods(&world, &name, 0);
-    world.wait_condition_message("MaintenanceReady", "False", "", &["exceeded quota"]);
 }
 
 fn remove_enums(schema: &mut Value) {
@@ -330,4 +301,50 @@ fn values_of_a_later_release_stop_nothing_else() {
     patch_spec(&world, json!({"deletionPolicy": "Orphan"}));
     world.label(node, &[(GATEWAY_LABEL, None)]);
     world.wait_evacuated(node);
+}
+
+fn condition(type_: &str, reason: &str, message: &str) -> Value {
+    json!({
+        "type": type_,
+        "status": "True",
+        "reason": reason,
+        "message": message,
+        "lastTransitionTime": "2026-01-01T00:00:00Z",
+    })
+}
+
+#[test]
+fn oversized_status_is_rejected() {
+    let node = "oversized-a";
+    let world = World::ready(
+        "oversized",
+        Topology::default().without_northd(),
+        &[node],
+        &[],
+    );
+    let long = "x".repeat(400_000);
+    let many: Vec<_> = (0..5000)
+        .map(|index| condition(&format!("T{index}"), "R", ""))
+        .collect();
+
+    for status in [
+        json!({"observed": {"systemID": long}}),
+        json!({"observed": {"hostname": long}}),
+        json!({"observed": {"cmsOptions": long}}),
+        json!({"observed": {"bridgeMappings": long}}),
+        json!({"versions": {"ovs": long}}),
+        json!({"appliedHash": long}),
+        json!({"reportedBy": long}),
+        json!({"conditions": [condition("Applied", "Applied", &long)]}),
+        json!({"conditions": [condition("Applied", &long, "")]}),
+        json!({"conditions": many}),
+    ] {
+        let patch = json!({"status": status});
+        let result =
+            world
+                .kube
+                .try_merge(OVN_CHASSIS_NODE, &world.namespace, node, "status", &patch);
+        let error = result.expect_err("the API server accepted an oversized status");
+        assert_eq!(error.code, 422, "{:.300}", error.message);
+    }
 }

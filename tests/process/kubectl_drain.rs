@@ -13,7 +13,8 @@ use test_support::{binaries, logs, poll_until, poll_until_true};
 
 use crate::chart::{CHART, helm};
 use crate::cluster_policies::forbid_creation;
-use crate::cordon::{gateway_pair, make_healthy, wait_for_reason};
+use crate::confinement::IMAGE_VALUES;
+use crate::cordon::{gateway_pair, wait_for_reason};
 use crate::gateways::{bind_port, patch_spec};
 use crate::make_before_break::wait_lowered;
 
@@ -32,7 +33,13 @@ impl Cluster {
     fn new(test: &str) -> Self {
         let (mut world, [a, b]) = gateway_pair(test, [A, B], json!({}));
         world.control_plane.discard_on_drop = true;
-        let adopt = [CHART, "--install", "--take-ownership", "--force-conflicts"];
+        let adopt = [
+            CHART,
+            "--install",
+            "--take-ownership",
+            "--force-conflicts",
+            IMAGE_VALUES,
+        ];
         helm(&world.control_plane, "upgrade", &adopt).unwrap();
         let account = json!({"metadata": {"name": "default"}});
         world
@@ -98,7 +105,7 @@ impl Cluster {
         });
     }
 
-    /// The selector skips the pods that the harness creates for the agents' tokens.
+    /// The selector skips the chassis pods, which have no DaemonSet here.
     fn start_drain(&self, node: &str) -> Daemon {
         client_command(&self.world, "kubectl", node)
             .args(["drain", node, "--ignore-daemonsets"])
@@ -176,7 +183,7 @@ fn waits_for_a_successor_and_for_the_ports() {
     let drain = cluster.start_blocked_drain();
 
     cluster.kubectl(&["uncordon", B]);
-    make_healthy(&mut cluster.world, B);
+    cluster.world.make_healthy(B);
     wait_lowered(&cluster.world, &cluster.a);
     cluster.assert_waits(&drain);
 
@@ -233,9 +240,35 @@ fn port_without_another_gateway_obeys_last_gateway() {
 }
 
 #[test]
+fn row_of_a_chassis_that_no_longer_exists_is_no_other_gateway() {
+    let cluster = Cluster::new("evict-stale");
+    let world = &cluster.world;
+    world.seed_gateway_ports("lr1", 1, &[(&cluster.b, 9), ("removed", 5)]);
+    world.seed_gateway_ports("lr2", 1, &[(&cluster.b, 9), (&cluster.a, 5)]);
+    for port in ["lr1-p0", "lr2-p0"] {
+        bind_port(world, port, &cluster.b);
+    }
+
+    // One of our gateways counts even without a Chassis row, as during a reboot.
+    world.central.sbctl(&["chassis-del", &cluster.a]);
+    let drain = cluster.start_drain(B);
+    cluster.wait_for_event("Pod", "DrainBlocked", "can take: lr1-p0, lr2-p0");
+    cluster.assert_waits(&drain);
+
+    world.central.nbctl(&["lr-del", "lr2"]);
+    assert_finishes(drain);
+
+    // A gateway with no other than such peers has nothing to wait for.
+    world.central.nbctl(&["lr-del", "lr0"]);
+    cluster.kubectl(&["uncordon", B]);
+    cluster.wait_reconciled();
+    cluster.wait_for_no_blockers();
+}
+
+#[test]
 fn dead_node_does_not_block() {
     let mut cluster = Cluster::new("evict-dead");
-    make_healthy(&mut cluster.world, A);
+    cluster.world.make_healthy(A);
     let drain = cluster.start_blocked_drain();
 
     // Only the kubelet has failed.
@@ -290,7 +323,7 @@ fn only_the_last_replica_ends_the_wait() {
 
 #[test]
 fn blockers_exist_while_a_cordon_moves_ports() {
-    let mut cluster = Cluster::new("evict-objects");
+    let cluster = Cluster::new("evict-objects");
     let kube = cluster.world.kube.clone();
     let failed = json!({"phase": "Failed"});
     kube.merge_status(POD, SYSTEM_NAMESPACE, &drain_blocker::name(A), failed);
@@ -312,14 +345,10 @@ fn blockers_exist_while_a_cordon_moves_ports() {
     cluster.run_blocker(A);
 
     // This suspends the OVNChassis.
-    cluster.world.controllers[0].kill();
-    cluster.world.has_operator = false;
-    cluster.world.start_controller(&[], &[]);
+    patch_spec(&cluster.world, json!({"fabric": {}}));
     cluster.wait_for_no_blockers();
 
-    cluster.world.controllers[1].kill();
-    cluster.world.has_operator = true;
-    cluster.world.start_controller(&[], &[]);
+    patch_spec(&cluster.world, json!({"fabric": null}));
     cluster.run_blocker(A);
     kube.delete(
         OVN_CHASSIS,

@@ -1,5 +1,8 @@
 //! Process-level tests: the controller and the agents run as processes against a real API server
 //! and real OVN databases and daemons. There is no kubelet, so Nodes and Pods are only API objects.
+//!
+//! All tests but those in [`operator`] run in sidecar mode, with the token of the confined
+//! controller.
 
 #![allow(
     clippy::unwrap_used,
@@ -10,15 +13,12 @@
 
 mod agent_rbac;
 mod batched_moves;
-mod central_ref;
 mod certificate_rotation;
-mod certificates;
 mod chaos;
 mod chart;
 mod chassis_ownership;
 mod cli;
 mod cluster_policies;
-mod cobaltcore;
 mod conditions;
 mod confinement;
 mod connections;
@@ -31,16 +31,14 @@ mod drain_failures;
 mod drain_guide;
 mod drain_latency;
 mod etcd_restore;
-mod existing_hosts;
 mod failover;
-mod foreign_daemon_set;
 mod gateways;
 mod gitops;
 mod harness;
 mod history;
-mod host_options;
 mod hostile_objects;
 mod kubectl_drain;
+mod local_database;
 mod maintenance;
 mod make_before_break;
 mod misconfiguration;
@@ -48,20 +46,20 @@ mod monitoring;
 mod node_account;
 mod node_ownership;
 mod node_removal;
-mod node_settings;
+mod operator;
 mod ovn_versions;
 mod placement;
 mod pod_status;
 mod raft;
 mod reinstall;
+mod rejected_writes;
 mod rendered_objects;
-mod rollout_failures;
-mod rollout_order;
 mod scale;
 mod service_names;
 mod shared_labels;
 mod sidecar;
 mod sidecar_hooks;
+mod simulated_agents;
 mod system_id;
 mod validation;
 mod workload_protection;

@@ -1,12 +1,14 @@
 //! Runs the commands of docs/maintenance.md and docs/drain.md in order, as an administrator would.
+
 use serde_json::json;
 use test_support::central::Topology;
 use test_support::kube_api::NODE;
 use test_support::runtime;
 use test_support::world::World;
 
-use crate::docs_examples::{prepare_home, read_code_blocks, run_script, with_simulated_nodes};
-use crate::scale::simulate_agents;
+use crate::docs_examples::{prepare_home, read_code_blocks, run_script, with_simulation};
+use crate::gateways::bind_port;
+use crate::simulated_agents::simulate_agents;
 
 const NODES: [&str; 3] = ["node-a", "node-b", "node-c"];
 const PORTS: [&str; 2] = ["lr0-p0", "lr1-p0"];
@@ -20,9 +22,19 @@ fn run_pages(world: &World) -> String {
             // The replacement machine joins the cluster.
             world.create_node_object("node-a", false, false);
         }
+        // The chassis pods have no DaemonSet here.
+        let block = block.replace("--ignore-daemonsets", "--pod-selector=app!=chassis");
         outputs.push(run_script(world, &block).unwrap_or_else(|error| panic!("{error}")));
     }
     outputs.join("\n")
+}
+
+/// Returns the chassis with the highest priority for `port`, or an empty string if it has none.
+fn preferred_chassis(world: &World, port: &str) -> String {
+    let rows = world.central.nbctl(&["lrp-get-gateway-chassis", port]);
+    let row_name = rows.split_whitespace().next().unwrap_or_default();
+    let suffix = row_name.strip_prefix(port).unwrap_or_default();
+    suffix.trim_start_matches(['-', '_']).to_owned()
 }
 
 #[test]
@@ -46,7 +58,17 @@ fn commands_work_as_documented() {
     let ready = json!({"conditions": [{"type": "Ready", "status": "True"}]});
     world.kube.merge_status(NODE, "", "node-a", ready);
 
-    let output = with_simulated_nodes(&world, &NODES, &PORTS, || run_pages(&world));
+    let mut bindings = PORTS.map(|port| (port, String::new()));
+    let bind_ports = || {
+        for (port, bound_to) in &mut bindings {
+            let preferred = preferred_chassis(&world, port);
+            if !preferred.is_empty() && preferred != *bound_to {
+                bind_port(&world, port, &preferred);
+                *bound_to = preferred;
+            }
+        }
+    };
+    let output = with_simulation(bind_ports, || run_pages(&world));
     agent_task.abort();
 
     for expected in [

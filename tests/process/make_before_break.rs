@@ -2,7 +2,6 @@
 //!
 //! The controller lowers the priorities, waits until the Southbound database shows the ports on
 //! other chassis, and only then clears the gateway flag and removes the rows.
-mod rollout;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -137,7 +136,7 @@ pub fn move_ports(world: &World, ports: &[&str], chassis: &str) {
 }
 
 /// The ports of [`gateway_with_ports`].
-const PORTS: [&str; 3] = ["group-port", "lr0-p0", "lr1-p0"];
+pub const PORTS: [&str; 3] = ["group-port", "lr0-p0", "lr1-p0"];
 
 /// Starts a gateway that hosts three ports, which the chassis `other` can take over.
 ///
@@ -145,12 +144,17 @@ const PORTS: [&str; 3] = ["group-port", "lr0-p0", "lr1-p0"];
 /// `group-port` uses an HA chassis group.
 fn gateway_with_ports(test: &str, node: &str) -> (World, String) {
     let (world, id) = single_gateway(test, node);
-    world.central.seed_chassis(&[&id, "other"]);
-    world.seed_gateway_ports("lr0", 1, &[(&id, 9), ("other", 3)]);
-    world.seed_gateway_ports("lr1", 1, &[(&id, 4), ("other", 0)]);
-    world.seed_ha_group("lr2", "group", &[(&id, 7), ("other", 2)]);
-    bind_all(&world, &id);
+    seed_ports(&world, &id);
     (world, id)
+}
+
+/// Creates the ports of [`gateway_with_ports`] for the chassis `id`.
+pub fn seed_ports(world: &World, id: &str) {
+    world.central.seed_chassis(&[id, "other"]);
+    world.seed_gateway_ports("lr0", 1, &[(id, 9), ("other", 3)]);
+    world.seed_gateway_ports("lr1", 1, &[(id, 4), ("other", 0)]);
+    world.seed_ha_group("lr2", "group", &[(id, 7), ("other", 2)]);
+    bind_all(world, id);
 }
 
 /// Binds the ports of [`gateway_with_ports`] to `chassis`.

@@ -1,14 +1,15 @@
 //! A single configuration mistake does not take the network down, and the status reports it.
+
 use std::time::Duration;
 
-use k8s_openapi::jiff::Timestamp;
 use serde_json::json;
 use test_support::central::Topology;
 use test_support::control_plane::ControlPlane;
 use test_support::kube_api::{
-    CONFIG_MAP, DAEMON_SET, EVENT, NODE, OVN_CENTRAL, OVN_CHASSIS, OVN_CHASSIS_NODE, SECRET,
+    CONFIG_MAP, NODE, OVN_CENTRAL, OVN_CHASSIS, OVN_CHASSIS_NODE, SECRET,
 };
 use test_support::proxy::ProxyMode;
+use test_support::sidecar::system_id;
 use test_support::world::{
     ALLOW_LEAVING_ANNOTATION, CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World,
 };
@@ -36,28 +37,33 @@ fn wait_for_chassis_count(world: &World, count: usize) {
     );
 }
 
-/// Starts a world with registered `nodes`. Their system IDs come from annotations, because there
-/// are too many to run an agent for each.
+/// Starts a world with registered `nodes`. The test reports on their behalf, because there are too
+/// many to run an agent for each.
 fn world_without_agents(test: &str, nodes: &[String]) -> World {
     let mut world = World::new(test, Topology::default().without_northd());
     world.create_chassis(json!({}));
     for node in nodes {
         world.create_node_object(node, true, false);
-        let annotations = json!({"ovn.openstack.c5c3.io/system-id": format!("id-{node}")});
-        let patch = json!({"metadata": {"annotations": annotations}});
-        world.kube.merge(NODE, "", node, patch);
     }
 
     world.start_controller(&["--dead-agent-wait-seconds", "1"], &[]);
     for node in nodes {
-        poll_until_true(&format!("the system ID of {node}"), DEFAULT_TIMEOUT, || {
-            world.node_status(node).unwrap_or_default()["systemID"].is_string()
+        let pod = world.ensure_pod(node);
+        poll_until_true("the OVNChassisNode", DEFAULT_TIMEOUT, || {
+            world.chassis_node(node).is_some()
         });
+        let status = json!({
+            "observed": {"systemID": system_id(node)},
+            "reportedBy": pod["metadata"]["uid"],
+            "workloads": 0,
+        });
+        world.merge_node_status(node, status);
     }
     for node in nodes {
-        world.central.seed_chassis(&[&format!("id-{node}")]);
-        let status = json!({"workloads": 0});
-        world.merge_node_status(node, status);
+        poll_until_true(&format!("the system-id of {node}"), DEFAULT_TIMEOUT, || {
+            world.node_status(node).unwrap_or_default()["systemID"].is_string()
+        });
+        world.central.seed_chassis(&[&system_id(node)]);
     }
     world
 }
@@ -102,66 +108,6 @@ fn mass_unlabeling_keeps_workloads() {
 
     world.label(&used[3], &[(CHASSIS_LABEL, Some("true"))]);
     world.wait_condition("MaintenanceReady", "True", "MaintenanceIdle");
-}
-
-/// Sets the status of a DaemonSet that should have one pod, as the DaemonSet controller would.
-pub fn set_scheduled_pods(world: &World, daemon_set: &str, scheduled: i32) {
-    let status = json!({
-        "desiredNumberScheduled": 1,
-        "currentNumberScheduled": scheduled,
-        "numberMisscheduled": 0,
-        "numberReady": scheduled,
-    });
-    world
-        .kube
-        .merge_status(DAEMON_SET, &world.namespace, daemon_set, status);
-}
-
-#[test]
-fn rejected_pods_are_reported() {
-    let world = World::ready(
-        "quota",
-        Topology::default().without_northd(),
-        &["quota-a"],
-        &[],
-    );
-    let name = format!("{}-ovs", world.chassis);
-    let daemon_set = poll_until("the DaemonSet", DEFAULT_TIMEOUT, || {
-        world
-            .kube
-            .get(DAEMON_SET, &world.namespace, &name)
-            .ok_or("not found")
-    });
-
-    let now = Timestamp::now().to_string();
-    let event = json!({
-        "metadata": {"generateName": "drain-ovs."},
-        "involvedObject": {
-            "apiVersion": "apps/v1",
-            "kind": "DaemonSet",
-            "name": name,
-            "namespace": world.namespace,
-            "uid": daemon_set["metadata"]["uid"],
-        },
-        "type": "Warning",
-        "reason": "FailedCreate",
-        "message": "Error creating: pods \"drain-ovs-\" is forbidden: \
-                    exceeded quota: compute, requested: pods=1",
-        "source": {"component": "daemonset-controller"},
-        "firstTimestamp": now,
-        "lastTimestamp": now,
-        "count": 1,
-    });
-    world.kube.create(EVENT, &world.namespace, event);
-    set_scheduled_pods(&world, &name, 0);
-
-    let condition = world.wait_condition("MaintenanceReady", "False", "MaintenanceError");
-    let message = condition["message"].as_str().unwrap();
-    assert!(message.contains("exceeded quota: compute"), "{message}");
-
-    // The quota is raised and the pod is created.
-    set_scheduled_pods(&world, &name, 1);
-    world.wait_condition("MaintenanceReady", "True", "");
 }
 
 /// Returns whether the API server prunes `spec.machine` from an OVNChassisNode.

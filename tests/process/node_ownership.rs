@@ -3,26 +3,26 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use test_support::central::Topology;
+use test_support::kube_api::{NODE, OVN_CHASSIS};
+use test_support::sidecar::pod_name;
+use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
+use test_support::{poll_until, poll_until_true};
 
 use crate::history;
 use crate::node_removal::{monitor_chassis, remove_role_labels};
 use crate::system_id::set_system_id;
-use test_support::central::Topology;
-use test_support::kube_api::{CONFIG_MAP, NODE, OVN_CHASSIS};
-use test_support::poll_until;
-use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 
-const SYSTEM_ID_ANNOTATION: &str = "ovn.openstack.c5c3.io/system-id";
 const ADOPT_ANNOTATION: &str = "ovn.openstack.c5c3.io/adopt-system-id";
 
 /// How long the controller postpones a status update that no drain waits for.
 const STATUS_BATCH_DELAY: Duration = Duration::from_secs(1);
 
 /// The system-id and host name of a chassis outside Kubernetes.
-const EXTERNAL_ID: &str = "bare-metal";
+pub const EXTERNAL_ID: &str = "bare-metal";
 const EXTERNAL_HOST: &str = "rack-9";
 
-fn annotate(world: &World, node: &str, key: &str, value: &str) {
+pub fn annotate(world: &World, node: &str, key: &str, value: &str) {
     let patch = json!({"metadata": {"annotations": {key: value}}});
     world.kube.merge(NODE, "", node, patch);
 }
@@ -44,7 +44,7 @@ fn set_system_uuid(world: &World, node: &str, uuid: &str) {
 }
 
 /// Registers a chassis outside Kubernetes that hosts three gateway ports.
-fn seed_external_chassis(world: &World) {
+pub fn seed_external_chassis(world: &World) {
     world.central.seed_chassis(&[EXTERNAL_ID]);
     let hostname = format!("hostname={EXTERNAL_HOST}");
     world
@@ -55,7 +55,7 @@ fn seed_external_chassis(world: &World) {
 
 /// Waits until the node's status reports that its system-id belongs to the external chassis.
 #[track_caller]
-fn wait_for_rejection(world: &World, node: &str) {
+pub fn wait_for_rejection(world: &World, node: &str) {
     let message = poll_until("the system-id to be rejected", DEFAULT_TIMEOUT, || {
         let drain = world.chassis_node(node).unwrap_or_default()["status"]["lifecycle"].clone();
         if drain["reason"] == "ForeignSystemID" {
@@ -70,59 +70,7 @@ fn wait_for_rejection(world: &World, node: &str) {
 }
 
 #[test]
-fn external_id_is_rejected() {
-    let mut world = World::new("external-id", Topology::default().without_northd());
-    world.create_chassis(json!({}));
-    seed_external_chassis(&world);
-
-    // Each node gets the system-id from another source before the controller starts.
-    let by_annotation = "external-a";
-    let by_database = "external-b";
-    let by_config_map = "external-c";
-    let nodes = [by_annotation, by_database, by_config_map];
-    for node in nodes {
-        world.add_node(node, false, false);
-    }
-    annotate(&world, by_annotation, SYSTEM_ID_ANNOTATION, EXTERNAL_ID);
-    set_system_id(&world, by_database, EXTERNAL_ID);
-    let config_map = json!({
-        "metadata": {"name": format!("{}-nodes", world.chassis)},
-        "data": {by_config_map: format!("SYSTEM_ID={EXTERNAL_ID}\n")},
-    });
-    world.kube.create(CONFIG_MAP, &world.namespace, config_map);
-
-    world.start_controller(&[], &[]);
-    for node in nodes {
-        let roles = [(CHASSIS_LABEL, Some("true")), (GATEWAY_LABEL, Some("true"))];
-        world.label(node, &roles);
-        world.start_agent(node);
-    }
-
-    for node in [by_annotation, by_database] {
-        wait_for_rejection(&world, node);
-        let remote = world.node(node).external_id("ovn-remote");
-        assert_eq!(remote, "", "{node} must not be configured");
-    }
-    let condition = world.wait_condition("NodesReady", "False", "ForeignSystemID");
-    let message = condition["message"].to_string();
-    assert!(message.contains(EXTERNAL_ID), "{message}");
-    world.wait_applied(by_config_map);
-    assert_ne!(world.recorded_system_id(by_config_map), EXTERNAL_ID);
-
-    // Removing the nodes leaves the rows of the external chassis in place.
-    for node in nodes {
-        remove_role_labels(&world, node);
-        world.wait_removed(node);
-    }
-    assert_eq!(world.central.gateway_rows(), [EXTERNAL_ID; 3]);
-    for table in ["chassis", "chassis_private", "encap"] {
-        let names = world.central.southbound_names(table);
-        assert_eq!(names, [EXTERNAL_ID], "{table}");
-    }
-}
-
-#[test]
-fn annotation_adopts_external_id() {
+fn external_id_needs_a_confirmation() {
     let node = "adopt-id-a";
     let mut world = World::new("adopt-id", Topology::default().without_northd());
     world.create_chassis(json!({}));
@@ -132,7 +80,16 @@ fn annotation_adopts_external_id() {
     world.start_controller(&[], &[]);
     world.start_agent(node);
     wait_for_rejection(&world, node);
+    world.wait_condition_message("NodesReady", "False", "ForeignSystemID", &[EXTERNAL_ID]);
 
+    // Removing the node leaves the rows of the external chassis in place.
+    remove_role_labels(&world, node);
+    world.wait_removed(node);
+    assert_eq!(world.central.gateway_rows(), [EXTERNAL_ID; 3]);
+    assert_eq!(world.central.chassis_names(), [EXTERNAL_ID]);
+
+    world.label(node, &[(CHASSIS_LABEL, Some("true"))]);
+    world.start_agent(node);
     annotate(&world, node, ADOPT_ANNOTATION, EXTERNAL_ID);
 
     world.wait_applied(node);
@@ -162,7 +119,7 @@ fn remote_chassis_is_not_deleted() {
 #[test]
 fn node_changes_owner_without_warning() {
     let node = "new-owner-a";
-    let world = World::ready(
+    let mut world = World::ready(
         "new-owner",
         Topology::default().without_northd(),
         &[node],
@@ -175,6 +132,10 @@ fn node_changes_owner_without_warning() {
     world.kube.create(OVN_CHASSIS, &world.namespace, second);
 
     world.label(node, &[(CHASSIS_LABEL, None), ("rack", Some("2"))]);
+    poll_until_true("the first pod to be deleted", DEFAULT_TIMEOUT, || {
+        world.is_deleted(&pod_name(node))
+    });
+    world.start_agent(node);
     poll_until(
         "the second OVNChassis to own the node",
         DEFAULT_TIMEOUT,
@@ -226,7 +187,7 @@ fn renamed_machine_keeps_its_chassis() {
     let monitor = monitor_chassis(&world);
 
     // The machine comes back with the same system-id under another node name.
-    world.node_mut(old).agent.as_mut().unwrap().kill();
+    world.stop_agent(old);
     world.add_node(new, true, true);
     set_system_uuid(&world, new, SYSTEM_UUID);
     set_system_id(&world, new, &id);
@@ -251,7 +212,9 @@ fn duplicate_encap_ip_is_reported() {
     world.create_chassis(json!({}));
     for node in [first, second] {
         world.add_node(node, true, false);
-        world.node_mut(node).encap_ip = ENCAP_IP.into();
+        world
+            .node(node)
+            .set_external_ids(&[("ovn-encap-ip", ENCAP_IP)]);
     }
     world.start_controller(&[], &[]);
     world.start_agent(first);

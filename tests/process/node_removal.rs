@@ -1,14 +1,15 @@
 //! Removing a node deletes its rows from both databases, in any order of events and after failures.
 
 use serde_json::{Value, json};
+use test_support::central::Topology;
+use test_support::kube_api::{NODE, OVN_CHASSIS_NODE, POD};
+use test_support::monitor::RowMonitor;
+use test_support::sidecar::{pod_manifest, pod_name};
+use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
+use test_support::{poll_until, poll_until_true};
 
 use crate::gateways::bind_port;
 use crate::history;
-use test_support::central::Topology;
-use test_support::kube_api::{NODE, OVN_CHASSIS_NODE};
-use test_support::monitor::RowMonitor;
-use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
-use test_support::{poll_until, poll_until_true};
 
 /// The Southbound tables in which ovn-controller registers a chassis.
 const CHASSIS_TABLES: [&str; 3] = ["Chassis", "Chassis_Private", "Encap"];
@@ -71,7 +72,7 @@ fn power_off(world: &mut World, node: &str) {
     node.database.kill();
 }
 
-/// Waits until the owner label is removed, which makes the DaemonSets delete the node's pods.
+/// Waits until the owner label is removed.
 #[track_caller]
 fn wait_for_owner_label_removal(world: &World, node: &str) {
     poll_until(
@@ -198,8 +199,12 @@ fn node_deleted_during_drain() {
 #[test]
 fn deregistration_waits_for_pods() {
     let node = "pods-first-a";
-    let (world, id) = start_gateway("pods-first", node);
-    let pods = ["ovs", "ovn-controller"].map(|suffix| world.add_daemon_pod(node, suffix));
+    let (mut world, id) = start_gateway("pods-first", node);
+    world.keep_pods();
+    let mut second = pod_manifest(node);
+    second["metadata"]["name"] = json!("second");
+    world.kube.create(POD, &world.namespace, second);
+    let pods = [pod_name(node), "second".to_owned()];
     let monitor = monitor_chassis(&world);
 
     remove_role_labels(&world, node);
@@ -243,7 +248,7 @@ fn returned_chassis_is_only_reported() {
 
     // Another machine takes the node's name, and a Northbound snapshot of the old one is restored.
     world.node_mut(node).agent = None;
-    world.node_mut(node).wipe_database();
+    world.node(node).set_external_ids(&[("system-id", "new")]);
     world.create_node_object(node, true, false);
     world.start_agent(node);
     world.wait_applied(node);
@@ -363,7 +368,7 @@ fn dead_gateway_pair_is_removed() {
 fn dead_agent_does_not_block_removal() {
     let node = "dead-agent-a";
     let (mut world, _) = start_gateway("dead-agent", node);
-    world.node_mut(node).agent.as_mut().unwrap().kill();
+    world.stop_agent(node);
 
     remove_role_labels(&world, node);
 
@@ -373,8 +378,8 @@ fn dead_agent_does_not_block_removal() {
 #[test]
 fn relabeling_cancels_removal() {
     let node = "relabel-a";
-    let (world, id) = start_gateway("relabel", node);
-    let pods = ["ovs", "ovn-controller"].map(|suffix| world.add_daemon_pod(node, suffix));
+    let (mut world, id) = start_gateway("relabel", node);
+    world.keep_pods();
     remove_role_labels(&world, node);
     poll_until_true("the node to be leaving", DEFAULT_TIMEOUT, || {
         world.node_status(node).unwrap_or_default()["leaving"] == true
@@ -387,9 +392,6 @@ fn relabeling_cancels_removal() {
     world.wait_applied(node);
     assert_eq!(world.recorded_system_id(node), id);
     assert!(world.owner_label(node).is_some());
-    for pod in &pods {
-        world.force_delete_pod(pod);
-    }
     history::assert_invariants(&world);
 }
 
@@ -423,7 +425,7 @@ fn other_finalizers_are_kept() {
     const OTHER: &str = "backup.example/hold";
     let node = "held-a";
     let topology = Topology::default().without_northd();
-    let world = World::ready("held", topology, &[node], &[node]);
+    let mut world = World::ready("held", topology, &[node], &[node]);
     let finalizers = || world.chassis_node(node).unwrap()["metadata"]["finalizers"].take();
     let set_finalizers = |all: Value| {
         let patch = json!({"metadata": {"finalizers": all}});
@@ -446,5 +448,6 @@ fn other_finalizers_are_kept() {
 
     world.label(node, &[(CHASSIS_LABEL, Some("true"))]);
     set_finalizers(Value::Null);
+    world.start_agent(node);
     world.wait_applied(node);
 }

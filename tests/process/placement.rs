@@ -1,6 +1,6 @@
 //! Ports move only between nodes that are known to work, and the status shows those that are down.
 //!
-//! The model test in `crates/operator/src/tests` covers combinations. These tests cover what it leaves
+//! The model test in the controller's crate covers combinations. These tests cover what it leaves
 //! out: the API, the agent's heartbeats, the commands and the messages.
 
 use serde_json::{Value, json};
@@ -12,14 +12,12 @@ use crate::batched_moves::{PORTS, gateways};
 use crate::cli::{assert_command, assert_exit, spawn_in_namespace};
 use crate::cordon::{PARK_ANNOTATION, annotate, wait_for_phase, wait_for_reason};
 use crate::failover::{condition, report};
-use crate::gateways::{
-    VACATED_SETTLE_PERIOD, bind_port, has_gateway_flag, patch_spec, release_port, wait_for_message,
-};
+use crate::gateways::{bind_port, has_gateway_flag, release_port, wait_for_message};
 use crate::make_before_break::{move_ports, priorities, wait_preferred, wait_restored};
 use crate::monitoring::scrape;
 
 /// Reports a healthy node, except for one condition.
-fn report_with(world: &World, node: &str, changed: Value) {
+pub fn report_with(world: &World, node: &str, changed: Value) {
     let types = [
         "OVSReady",
         "ControllerReady",
@@ -30,11 +28,11 @@ fn report_with(world: &World, node: &str, changed: Value) {
     let mut conditions: Vec<_> = others.map(|type_| condition(type_, "Test", None)).collect();
     conditions.push(changed);
 
-    let status = json!({"conditions": conditions, "reportedBy": null});
+    let status = json!({"conditions": conditions});
     world.merge_node_status(node, status);
 }
 
-fn paused() -> Value {
+pub fn paused() -> Value {
     condition(
         "VersionsCompatible",
         "NorthdVersionMismatch",
@@ -47,11 +45,11 @@ fn status_of(world: &World, node: &str) -> Value {
 }
 
 /// Adds a healthy node without the gateway label, and stops its agent.
-fn add_compute_node(world: &mut World, node: &str) {
+pub fn add_compute_node(world: &mut World, node: &str) {
     world.add_node(node, true, false);
     world.start_agent(node);
     world.wait_applied(node);
-    world.node_mut(node).agent.as_mut().unwrap().kill();
+    world.stop_agent(node);
     report(world, node, &[]);
 }
 
@@ -77,7 +75,7 @@ fn silent_gateway_is_shown_and_gets_no_ports() {
         status_of(&world, "silent-b")["heartbeat"].as_i64() > Some(2)
     });
 
-    world.node_mut("silent-b").agent.as_mut().unwrap().kill();
+    world.stop_agent("silent-b");
     let cause = "its agent has stopped reporting";
     world.wait_condition_message("OVSReady", "False", "", &[cause]);
     assert_command(&world, "status", 1, &[&format!("node/silent-b: {cause}")]);
@@ -115,54 +113,20 @@ fn hung_gateway_is_parked_only_by_force() {
 }
 
 #[test]
-fn paused_node_stops_moves_but_not_the_rollout() {
-    let (mut world, [a, b]) = gateways(["pin-a", "pin-b"], &[], &[]);
-    add_compute_node(&mut world, "pin-c");
-    report_with(&world, "pin-c", paused());
-
-    assert_command(&world, "park pin-a", 3, &["has paused pin-c"]);
-    let replacement = world.stage("pin-a", "ovs");
-    world.wait_for_old_pod_deletion(&replacement);
-    assert_eq!(priorities(&world, &a), [9; 4]);
-    assert_eq!(priorities(&world, &b), [6; 4]);
-}
-
-#[test]
-fn moves_and_restarts_exclude_each_other() {
+fn move_waits_for_a_restarting_node_and_refuses_a_paused_one() {
     let (mut world, [a, b]) = gateways(["turn-a", "turn-b"], &[], &[]);
     add_compute_node(&mut world, "turn-c");
+    report_with(&world, "turn-c", paused());
+    assert_command(&world, "park turn-a", 3, &["has paused turn-c"]);
+
     let restarting = condition("ControllerReady", "FlowsPending", Some("restarting"));
     report_with(&world, "turn-c", restarting);
-
     annotate(&world, "turn-a", PARK_ANNOTATION, Some("true"));
     wait_for_message(&world, "turn-a", &["waiting for the restart of: turn-c"]);
     assert_eq!(priorities(&world, &a), [9; 4]);
+
     report(&world, "turn-c", &[]);
     wait_preferred(&world, PORTS[0], &b);
-
-    let replacement = world.stage("turn-c", "ovs");
-    world.wait_reconciled_after(VACATED_SETTLE_PERIOD);
-    assert!(!world.is_deleted(&replacement.old));
-    move_ports(&world, &PORTS, &b);
-    world.wait_for_old_pod_deletion(&replacement);
-}
-
-#[test]
-fn rollout_waits_for_a_parked_successor() {
-    let (world, [a, b]) = gateways(["wait-a", "wait-b"], &[], &[]);
-    assert_command(&world, "park wait-b", 0, &[]);
-
-    patch_spec(&world, json!({"ovs": {"revalidatorThreads": 3}}));
-    // The parked gateway goes first.
-    poll_until_true("the new settings", DEFAULT_TIMEOUT, || {
-        world.chassis_node("wait-b").unwrap()["spec"]["revalidatorThreads"] == 3
-    });
-    crate::rollout_failures::report(&world, "wait-b", "Verified");
-
-    let cause = "wait-a waits until wait-b is no longer parked";
-    world.wait_condition_message("RolloutReady", "True", "RolloutProgressing", &[cause]);
-    assert_eq!(priorities(&world, &a), [9; 4]);
-    assert_eq!(priorities(&world, &b), [6; 4]);
 }
 
 #[test]

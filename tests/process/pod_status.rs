@@ -1,10 +1,10 @@
 //! How the status reports pods that cannot start or are no longer ready.
 
 use serde_json::{Value, json};
-
 use test_support::central::Topology;
 use test_support::kube_api::{self, POD};
 use test_support::poll_until;
+use test_support::sidecar::{pod_manifest, pod_name};
 use test_support::world::{DEFAULT_TIMEOUT, World};
 
 fn set_ready_condition(world: &World, pod: &str, status: &str, since: &str) {
@@ -26,7 +26,7 @@ fn wait_for_ovs_ready(world: &World, predicate: impl Fn(&str) -> bool) {
 fn image_pull_failure_is_reported() {
     let node = "pull-a";
     let world = World::ready("pull", Topology::default().without_northd(), &[node], &[]);
-    let pod = world.add_daemon_pod(node, "ovs");
+    let pod = pod_name(node);
 
     let state = json!({"waiting": {"reason": "ImagePullBackOff"}});
     world.set_pod_status(&pod, "False", state);
@@ -41,10 +41,10 @@ fn image_pull_failure_is_reported() {
 fn unready_pod_overrides_stale_status() {
     let node = "silent-a";
     let mut world = World::ready("silent", Topology::default().without_northd(), &[node], &[]);
-    let pod = world.add_daemon_pod(node, "ovs");
+    let pod = pod_name(node);
 
     // The agent's last report is that the node is healthy.
-    world.node_mut(node).agent.as_mut().unwrap().kill();
+    world.stop_agent(node);
     let status = json!({"conditions": [{
         "type": "OVSReady",
         "status": "True",
@@ -72,9 +72,7 @@ fn unschedulable_pod_is_reported() {
     world.create_node_object(node, true, false);
     world.start_controller(&[], &[]);
 
-    let name = world.add_daemon_pod(node, "ovs");
-    let pod = world.kube.get(POD, &world.namespace, &name).unwrap();
-    add_unschedulable_pod(&world, node, &pod["metadata"]["labels"]);
+    add_unschedulable_pod(&world, node, &pod_manifest(node)["metadata"]["labels"]);
     let fragments = [node, "Unschedulable: Too many pods"];
     world.wait_condition_message("OVSReady", "False", "DaemonSetError", &fragments);
 }

@@ -1,7 +1,5 @@
 //! Draining and removing a node while the Raft clusters lose their leaders or a follower lags.
 
-use crate::gateways::VACATED_SETTLE_PERIOD;
-use crate::history;
 use test_support::central::{Database, Topology};
 use test_support::logs::wait_for_count;
 use test_support::monitor::RowMonitor;
@@ -10,6 +8,9 @@ use test_support::proxy::ProxyMode;
 use test_support::world::{
     CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World, job_has_condition,
 };
+
+use crate::gateways::VACATED_SETTLE_PERIOD;
+use crate::history;
 
 const PORTS: usize = 200;
 
@@ -135,14 +136,10 @@ fn leader_dies_after_transaction() {
 }
 
 #[test]
-fn only_nodes_use_the_relay() {
+fn controller_does_not_use_the_relay() {
     let node = "raft-relay-a";
     let (world, id) = start_gateway("raft-relay", node);
     let relay = world.central.relay.as_ref().unwrap();
-    assert_eq!(
-        world.node(node).external_id("ovn-remote"),
-        format!("ssl:127.0.0.1:{}", relay.proxy.port)
-    );
 
     world.label(node, &[(GATEWAY_LABEL, None)]);
     world.wait_evacuated(node);

@@ -3,11 +3,9 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-
 use test_support::central::Topology;
 use test_support::kube_api::{
-    CONFIG_MAP, CRD, DAEMON_SET, Kind, NAMESPACE, NODE, OVN_CHASSIS, OVN_CHASSIS_NODE, SECRET,
-    SERVICE_ACCOUNT,
+    CONFIG_MAP, CRD, Kind, NAMESPACE, NODE, OVN_CHASSIS, OVN_CHASSIS_NODE, SECRET, SERVICE_ACCOUNT,
 };
 use test_support::world::{GATEWAY_LABEL, SYSTEM_NAMESPACE, World};
 
@@ -15,10 +13,9 @@ const MANIFESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/manifests");
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The kinds of the objects that belong to users and to their chassis.
-const RETAINED_KINDS: [Kind; 9] = [
+const RETAINED_KINDS: [Kind; 8] = [
     OVN_CHASSIS,
     OVN_CHASSIS_NODE,
-    DAEMON_SET,
     CONFIG_MAP,
     SERVICE_ACCOUNT,
     SECRET,
@@ -68,6 +65,7 @@ fn chassis_survive_reinstall() {
     let name = "reinstall-a";
     let topology = Topology::default().without_northd();
     let mut world = World::ready("reinstall", topology, &[name], &[name]);
+    world.control_plane.discard_on_drop = true;
     install(&world);
     // A user's object in the controller's namespace, such as an image pull secret.
     world.write_client_secret(SYSTEM_NAMESPACE, "registry");
@@ -77,22 +75,17 @@ fn chassis_survive_reinstall() {
     kubectl(&world, &["delete", "-k", &format!("{MANIFESTS}/base")]);
     assert_eq!(list_retained(&world), before);
 
-    // The agent keeps its RBAC permissions, so it can still restore a lost database.
-    let node = world.node_mut(name);
-    let remote = node.external_id("ovn-remote");
-    assert_ne!(remote, "");
-    node.agent.as_mut().unwrap().kill();
-    node.wipe_database();
-    node.agent.as_mut().unwrap().respawn();
-    node.wait_external_id("ovn-remote", &remote);
+    // The agent keeps its RBAC permissions, so a new one can still restore the gateway flag.
+    world.stop_agent(name);
+    let node = world.node(name);
+    node.vsctl(&["remove", "open", ".", "external_ids", "ovn-cms-options"]);
+    world.start_agent(name);
+    let node = world.node(name);
+    node.wait_external_id("ovn-cms-options", "enable-chassis-as-gw");
 
     install(&world);
     assert_eq!(list_retained(&world), before);
     world.start_controller(&[], &[]);
     world.label(name, &[(GATEWAY_LABEL, None)]);
     world.wait_evacuated(name);
-
-    // Later tests reuse this API server.
-    let controller = format!("{MANIFESTS}/base/controller.yaml");
-    kubectl(&world, &["delete", "-f", &controller]);
 }

@@ -1,7 +1,7 @@
 //! Measures the controller with N nodes, whose agents are simulated by one task.
 //!
 //! `make scale` runs this benchmark, which writes its results to `target/scale.json`. With
-//! `ROLLOUT=1`, it also measures a rollout of settings, which takes minutes.
+//! `ROLLOUT=1`, it runs the operator and also measures a rollout of settings, which takes minutes.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -13,24 +13,22 @@ use axum::http::Request;
 use futures::StreamExt;
 use kube::core::WatchEvent;
 use serde_json::{Value, json};
-
-use ovn_chassis_api::SharedSettings;
 use test_support::central::Topology;
 use test_support::daemon::read_cpu_seconds;
 use test_support::kube_api::{KubeApi, LEASE, NODE, OVN_CHASSIS, OVN_CHASSIS_NODE};
-use test_support::runtime;
 use test_support::world::{
     ALLOW_LEAVING_ANNOTATION, CHASSIS_LABEL, GATEWAY_LABEL, SYSTEM_NAMESPACE, World,
     find_node_status,
 };
+use test_support::{Mode, runtime};
+
+use crate::simulated_agents::{MERGE_PATCH, simulate_agents};
 
 const DEFAULT_NODE_COUNTS: &str = "100 1000 3000";
 const GATEWAYS: usize = 20;
 const DEFAULT_GATEWAY_PORTS: usize = 500;
 const WRITE_SAMPLES: usize = 9;
 const MAX_CONCURRENT_REQUESTS: usize = 16;
-
-const MERGE_PATCH: &str = "application/merge-patch+json";
 
 /// Debug logs would distort the CPU figures.
 const CONTROLLER_ENV: [(&str, &str); 1] = [("RUST_LOG", "info")];
@@ -43,13 +41,10 @@ const GATEWAY_TIMEOUT: Duration = Duration::from_secs(60);
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(180);
 const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(3600);
 const ROLLOUT_POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// How long a real agent verifies a revision.
-const VERIFICATION_PERIOD: Duration = Duration::from_secs(15);
 /// How often the real agent of a gateway reports.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const REMOVAL_POLL_INTERVAL: Duration = Duration::from_millis(200);
-const WATCH_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// How long the controller may finish earlier work before its CPU time is sampled.
 const IDLE_SETTLE_DELAY: Duration = Duration::from_secs(5);
@@ -58,42 +53,6 @@ const IDLE_SAMPLE_PERIOD: Duration = Duration::from_secs(10);
 
 fn node_name(index: usize) -> String {
     format!("node-{index:05}")
-}
-
-/// Acts as the agent of every node: reports each OVNChassisNode spec as applied. Never returns.
-pub async fn simulate_agents(kube: KubeApi, namespace: String) {
-    let path = OVN_CHASSIS_NODE.path(&namespace, "");
-    let mut version = "0".to_owned();
-
-    loop {
-        let uri = format!(
-            "{path}?watch=1&allowWatchBookmarks=true&timeoutSeconds=280&resourceVersion={version}"
-        );
-        let request = Request::get(uri).body(Vec::new()).unwrap();
-        let Ok(events) = kube.client.request_events::<Value>(request).await else {
-            tokio::time::sleep(WATCH_RETRY_DELAY).await;
-            continue;
-        };
-
-        let mut events = pin!(events);
-        while let Some(Ok(event)) = events.next().await {
-            match event {
-                WatchEvent::Added(chassis_node) | WatchEvent::Modified(chassis_node) => {
-                    let metadata = &chassis_node["metadata"];
-                    version = metadata["resourceVersion"].as_str().unwrap().to_owned();
-                    if chassis_node["status"]["observedGeneration"] != metadata["generation"] {
-                        tokio::spawn(report_applied(kube.clone(), path.clone(), chassis_node));
-                    }
-                }
-                WatchEvent::Deleted(_) => {}
-                WatchEvent::Bookmark(bookmark) => version = bookmark.metadata.resource_version,
-                WatchEvent::Error(_) => {
-                    version = "0".to_owned();
-                    break;
-                }
-            }
-        }
-    }
 }
 
 /// Sends the heartbeats of the gateways, which would otherwise count as unreachable. Never returns.
@@ -107,64 +66,6 @@ async fn simulate_heartbeats(kube: KubeApi, namespace: String) {
             tokio::time::sleep(HEARTBEAT_INTERVAL / GATEWAYS as u32).await;
         }
     }
-}
-
-/// Returns the status of a healthy agent that has applied the spec of `chassis_node`.
-pub fn applied_status(chassis_node: &Value) -> Value {
-    let spec = &chassis_node["spec"];
-    let mut observed = json!({"gateway": spec["gateway"]});
-    if spec["systemID"].is_string() {
-        observed["systemID"] = spec["systemID"].clone();
-    }
-    let conditions = ["Applied", "OVSReady", "ControllerReady", "ChecksPassed"].map(true_condition);
-    json!({
-        "appliedHash": spec["configHash"],
-        "observedGeneration": chassis_node["metadata"]["generation"],
-        "observed": observed,
-        "conditions": conditions,
-        "observedSyncGeneration": i32::MAX,
-    })
-}
-
-/// Returns the name of the settings revision in the spec of `chassis_node`.
-pub fn revision_of(chassis_node: &Value) -> String {
-    let settings: SharedSettings = serde_json::from_value(chassis_node["spec"].clone()).unwrap();
-    settings.revision()
-}
-
-/// Reports the spec of `chassis_node` as applied, and later a new revision as verified.
-async fn report_applied(kube: KubeApi, collection_path: String, chassis_node: Value) {
-    let name = chassis_node["metadata"]["name"].as_str().unwrap();
-    let path = format!("{collection_path}/{name}/status");
-    let revision = revision_of(&chassis_node);
-    let previous = &chassis_node["status"]["revision"]["name"];
-    let is_new = *previous != revision;
-    let must_verify =
-        is_new && previous.is_string() && chassis_node["spec"]["skipVerification"] != true;
-
-    let mut patch = json!({"status": applied_status(&chassis_node)});
-    if is_new {
-        let state = if must_verify { "Verifying" } else { "Verified" };
-        patch["status"]["revision"] = json!({"name": revision, "state": state});
-    }
-    // The object may have been deleted in the meantime.
-    let _ = kube.send("PATCH", &path, MERGE_PATCH, Some(&patch)).await;
-
-    if must_verify {
-        tokio::time::sleep(VERIFICATION_PERIOD).await;
-        let patch = json!({"status": {"revision": {"state": "Verified"}}});
-        let _ = kube.send("PATCH", &path, MERGE_PATCH, Some(&patch)).await;
-    }
-}
-
-fn true_condition(kind: &str) -> Value {
-    json!({
-        "type": kind,
-        "status": "True",
-        "reason": "Test",
-        "message": "",
-        "lastTransitionTime": "2026-01-01T00:00:00Z",
-    })
 }
 
 /// Calls `send` for each index, with bounded concurrency.
@@ -415,7 +316,13 @@ fn seconds(duration: Duration) -> f64 {
 
 /// Runs all measurements in a cluster of this size. Returns one entry of `scale.json`.
 fn measure(nodes: usize, ports: usize) -> Value {
-    let mut world = World::new("scale", Topology::default().without_northd());
+    let has_rollout = std::env::var("ROLLOUT").is_ok_and(|value| value == "1");
+    let mode = if has_rollout {
+        Mode::Operator
+    } else {
+        Mode::Sidecar
+    };
+    let mut world = World::in_mode(mode, "scale", Topology::default().without_northd());
     world.create_chassis(json!({}));
     create_nodes(&world.kube, nodes);
     let agent_task = runtime().spawn(simulate_agents(world.kube.clone(), world.namespace.clone()));
@@ -432,7 +339,6 @@ fn measure(nodes: usize, ports: usize) -> Value {
 
     seed_routers(&world, ports);
     let idle_writes = measure_idle_writes(&world);
-    let has_rollout = std::env::var("ROLLOUT").is_ok_and(|value| value == "1");
     let rollout = has_rollout.then(|| measure_rollout(&world));
     std::thread::sleep(DRAIN_SETTLE_DELAY);
     let cpu_before = read_cpu_seconds(pid);

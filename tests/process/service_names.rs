@@ -1,17 +1,16 @@
-//! Service names in database addresses, served by CoreDNS.
+//! Service names in the controller's database addresses, served by CoreDNS.
 
 use std::net::Ipv4Addr;
 
 use serde_json::json;
-
 use test_support::central::Topology;
 use test_support::daemon::{Daemon, DaemonCommand};
 use test_support::kube_api::OVN_CHASSIS;
-use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
-use test_support::{binaries, poll_until, scratch};
+use test_support::world::{GATEWAY_LABEL, World};
+use test_support::{binaries, scratch};
 
 /// Starts CoreDNS with shuffled answers, and writes a resolv.conf as kubelet would for a pod.
-fn start_dns(world: &World) -> Daemon {
+pub fn start_dns(world: &World) -> Daemon {
     // resolv.conf cannot name a port, so each server gets its own loopback address.
     let [high, low] = scratch::free_port().to_be_bytes();
     let address = Ipv4Addr::new(127, 53, high, low);
@@ -39,7 +38,7 @@ fn start_dns(world: &World) -> Daemon {
 }
 
 /// Atomically replaces the DNS records. The Southbound Service gets the addresses `southbound`.
-fn write_records(world: &World, southbound: &[&str]) {
+pub fn write_records(world: &World, southbound: &[&str]) {
     let domain = format!("{}.svc.cluster.local", world.namespace);
     let mut hosts = format!("127.0.0.1 central-nb.{domain} other.{domain}\n");
     for address in southbound {
@@ -51,7 +50,7 @@ fn write_records(world: &World, southbound: &[&str]) {
 }
 
 /// Starts the controller in a mount namespace, so that only it sees the cluster DNS.
-fn start_controller(world: &mut World) {
+pub fn start_controller(world: &mut World) {
     let mut program = world.controller_command(&[], &[]);
     let resolv_conf = world.dir.join("resolv.conf");
     let script = r#"mount --bind "$0" /etc/resolv.conf && exec "$@""#;
@@ -70,7 +69,7 @@ fn start_controller(world: &mut World) {
 }
 
 /// Returns the Southbound address with each of `hosts` in place of its IP address.
-fn southbound_remotes(world: &World, hosts: &[&str]) -> String {
+pub fn southbound_remotes(world: &World, hosts: &[&str]) -> String {
     let address = world.central.southbound.addresses();
     let list: Vec<_> = hosts
         .iter()
@@ -79,91 +78,52 @@ fn southbound_remotes(world: &World, hosts: &[&str]) -> String {
     list.join(",")
 }
 
-fn set_southbound(world: &World, hosts: &[&str]) {
+pub fn set_southbound(world: &World, hosts: &[&str]) {
     let patch = json!({"spec": {"central": {"southbound": southbound_remotes(world, hosts)}}});
     world
         .kube
         .merge(OVN_CHASSIS, &world.namespace, &world.chassis, patch);
 }
 
-#[track_caller]
-fn wait_for_remote(world: &World, node: &str, hosts: &[&str]) {
-    world
-        .node(node)
-        .wait_external_id("ovn-remote", &southbound_remotes(world, hosts));
-}
-
-#[test]
-fn dns_changes_and_outage() {
-    let mut world = World::new("dns", Topology::default().without_northd());
-    write_records(&world, &["127.0.0.1"]);
-    let mut dns = start_dns(&world);
+/// Creates an OVNChassis with Service names, and returns the DNS server and the full name of the
+/// Southbound Service.
+pub fn use_service_names(world: &World) -> (Daemon, String) {
+    write_records(world, &["127.0.0.1"]);
+    let dns = start_dns(world);
     let short_name = format!("central-sb.{}.svc", world.namespace);
     let full_name = format!("{short_name}.cluster.local");
     world.create_chassis(json!({"centralRef": null, "central": {
         "northbound": world.central.northbound.addresses().replace("127.0.0.1", "central-nb"),
-        "southbound": southbound_remotes(&world, &[&short_name]),
+        "southbound": southbound_remotes(world, &[&short_name]),
         "clientSecretName": "central-client",
     }}));
+    (dns, full_name)
+}
 
-    // The previous installation left the unresolved name on the node.
+#[test]
+fn wrong_names_are_reported_and_an_outage_is_survived() {
+    let mut world = World::new("dns", Topology::default().without_northd());
+    let (mut dns, full_name) = use_service_names(&world);
     world.add_node("dns-a", true, true);
-    let previous = format!(
-        "external_ids:ovn-remote={}",
-        southbound_remotes(&world, &[&full_name])
-    );
-    world
-        .node("dns-a")
-        .vsctl(&["set", "open_vswitch", ".", &previous]);
     start_controller(&mut world);
     world.start_agent("dns-a");
-    wait_for_remote(&world, "dns-a", &["127.0.0.1"]);
     world.wait_gateway("dns-a");
 
-    // The addresses are sorted, so shuffled answers do not change the setting.
-    write_records(&world, &["127.0.0.10", "::1", "127.0.0.1", "127.0.0.9"]);
-    let sorted = ["127.0.0.1", "127.0.0.9", "127.0.0.10", "[::1]"];
-    wait_for_remote(&world, "dns-a", &sorted);
-
-    // An unknown name does not reach the node. One that the certificate lacks is reported.
     set_southbound(&world, &["missing"]);
     world.wait_condition_message("CentralReady", "False", "AddressNotResolved", &["missing"]);
-    wait_for_remote(&world, "dns-a", &sorted);
     set_southbound(&world, &["other"]);
-    world.wait_condition_message(
-        "CentralReady",
-        "False",
-        "DatabaseNotReachable",
-        &["is not valid for other"],
-    );
+    let cause = "is not valid for other";
+    world.wait_condition_message("CentralReady", "False", "DatabaseNotReachable", &[cause]);
 
     // One member without a record does not block the others.
-    write_records(&world, &["127.0.0.1"]);
     set_southbound(&world, &["missing", &full_name]);
-    wait_for_remote(&world, "dns-a", &["127.0.0.1"]);
     world.wait_condition_message("CentralReady", "True", "CentralResolved", &["missing"]);
 
-    // Without DNS, a new leader still adds one node and drains another.
+    // Without DNS, a new leader still drains a node.
     dns.kill();
     world.restart_controller();
-    world.wait_condition_message(
-        "CentralReady",
-        "True",
-        "CentralResolved",
-        &["last known", &full_name],
-    );
-    world.add_node("dns-b", true, false);
-    world.start_agent("dns-b");
-    world.wait_applied("dns-b");
-    world
-        .nodes
-        .get_mut("dns-b")
-        .unwrap()
-        .start_ovn_controller(&world.central);
-    poll_until("ovn-controller to register", DEFAULT_TIMEOUT, || {
-        world.central.chassis_names().pop().ok_or("no chassis")
-    });
-
+    let fragments = ["last known", &full_name];
+    world.wait_condition_message("CentralReady", "True", "CentralResolved", &fragments);
     world.seed_gateway_ports("lr0", 1, &[(&world.recorded_system_id("dns-a"), 1)]);
     world.label("dns-a", &[(GATEWAY_LABEL, None)]);
     world.wait_evacuated("dns-a");

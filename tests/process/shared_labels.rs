@@ -4,6 +4,7 @@ use ovn_chassis_api::names::OWNER_LABEL;
 use serde_json::{Value, json};
 use test_support::central::Topology;
 use test_support::kube_api::{DAEMON_SET, NAMESPACE, NODE, POD, SERVICE_ACCOUNT};
+use test_support::sidecar::pod_name;
 use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 use test_support::{poll_until_true, repository_root};
 
@@ -100,7 +101,7 @@ fn other_workloads_need_their_own_confirmation() {
     let output = assert_command(&world, "drain shared-a --gateway-only", 3, &[&database]);
     assert!(!output.contains("edge/logs"), "{output}");
 
-    world.node_mut(node).agent.as_mut().unwrap().kill();
+    world.stop_agent(node);
     world.merge_node_status(node, json!({"workloads": 2}));
     let confirmed = "drain shared-a --allow-shared-labels";
     assert_command(&world, confirmed, 3, &["2 virtual machines"]);
@@ -120,7 +121,6 @@ fn other_workloads_need_their_own_confirmation() {
 fn daemons_and_agents_need_no_confirmation() {
     let node = "beside-a";
     let world = gateway_world(node);
-    world.add_daemon_pod(node, "ovs");
     run_database(&world, "another-node", CHASSIS_LABEL);
 
     for file in [
@@ -140,23 +140,22 @@ fn daemons_and_agents_need_no_confirmation() {
     let expected = ["/openvswitch as part of the chassis"];
     let output = assert_command(&world, "drain beside-a --dry-run", 0, &expected);
     assert!(!output.contains("--allow-shared-labels"), "{output}");
-    assert!(!output.contains("drain-ovs"), "{output}");
     assert_command(&world, "drain beside-a --gateway-only", 0, &["evacuated"]);
 }
 
 #[test]
 fn each_node_is_checked_again_before_its_drain() {
     let nodes = ["again-a", "again-b"];
-    let world = World::ready("again", Topology::default().without_northd(), &nodes, &[]);
-    // The drain of the first node waits for this pod.
-    let pod = world.add_daemon_pod("again-a", "ovn-controller");
+    let mut world = World::ready("again", Topology::default().without_northd(), &nodes, &[]);
+    // The drain of the first node waits for its pod.
+    world.keep_pods();
     let drain = spawn_in_namespace(&world, "drain again-a again-b");
     poll_until_true("the drain to start", DEFAULT_TIMEOUT, || {
         !has_label(&world, "again-a", CHASSIS_LABEL)
     });
 
     run_database(&world, "again-b", CHASSIS_LABEL);
-    world.force_delete_pod(&pod);
+    world.force_delete_pod(&pod_name("again-a"));
     assert_exit(
         drain,
         3,

@@ -1,17 +1,16 @@
-//! Sidecar mode: plain daemons in somebody else's pod, and the agent with `--external`.
+//! The agent beside real daemons that somebody else has started, and mistakes in that setup.
 
 use serde_json::{Value, json};
 use test_support::central::Topology;
 use test_support::daemon::{Daemon, DaemonCommand};
 use test_support::kube_api::{
-    DAEMON_SET, NODE as NODE_KIND, OVN_CHASSIS, POD, SECRET, format_condition,
+    DAEMON_SET, NODE as NODE_KIND, OVN_CHASSIS, ROLE_BINDING, SECRET, format_condition,
 };
-use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, LOG_FILTER, World};
-use test_support::{binaries, poll_until, poll_until_true, repository_root};
+use test_support::sidecar::{pod_name, read_example};
+use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
+use test_support::{poll_until, poll_until_true, repository_root};
 
-use crate::chart::{CHART, helm};
 use crate::cli::assert_command;
-use crate::confinement::IMAGE_VALUES;
 use crate::docs_examples::{adapt_block, prepare_home, read_code_blocks, run_script};
 use crate::gateways::{has_gateway_flag, patch_spec, wait_for_message};
 
@@ -38,32 +37,13 @@ impl Cloud {
 
     fn with_topology(topology: Topology) -> Self {
         let mut world = World::with_guide_names(topology);
-        apply(&world, &read_example("agent-rbac.yaml"));
+        world.keep_pods();
         world.add_node(NODE, true, true);
-        let pod = json!({
-            "metadata": {"name": "chassis-a", "labels": {"app": "chassis"}},
-            "spec": {
-                "nodeName": NODE,
-                "serviceAccountName": "chassis",
-                "containers": [{"name": "ovn-controller", "image": "none.example/ovn"}],
-            },
-        });
-        let pod = world.kube.create(POD, &world.namespace, pod);
-        world.set_pod_status("chassis-a", "True", json!({"running": {}}));
+        let pod = world.ensure_pod(NODE);
 
         let node = world.nodes.get_mut(NODE).unwrap();
-        node.use_plain_database();
-        let settings = [
-            format!("system-id={ID}"),
-            format!("hostname={NODE}"),
-            format!("ovn-remote=\"{}\"", world.central.southbound.addresses()),
-            "ovn-encap-type=geneve".to_owned(),
-            format!("ovn-encap-ip={}", node.encap_ip),
-            format!("ovn-cms-options=\"{ZONES},enable-chassis-as-gw\""),
-        ];
-        for setting in settings {
-            node.vsctl(&["set", "open", ".", &format!("external_ids:{setting}")]);
-        }
+        let options = format!("{ZONES},enable-chassis-as-gw");
+        node.set_external_ids(&[("system-id", ID), ("ovn-cms-options", &options)]);
         let vswitchd = node.start_vswitchd();
         node.start_ovn_controller(&world.central);
         poll_until_true("the chassis to register", DEFAULT_TIMEOUT, || {
@@ -79,38 +59,19 @@ impl Cloud {
     /// Starts the controller, with an OVNChassis that selects the pods with this `app` label.
     pub fn install(&mut self, app: &str) {
         self.world.create_chassis(selecting(app));
-        self.world.has_operator = false;
         self.world.start_controller(&[], &[]);
     }
 
-    fn agent_command(&self) -> DaemonCommand {
-        let uid = self.pod["metadata"]["uid"].as_str().unwrap();
-        let command = self.world.agent_command(&self.pod);
-        command.args(["--external", "--pod-uid", uid])
-    }
-
     pub fn start_agent(&mut self) {
-        self.world.node_mut(NODE).agent = None;
-        self.world.node_mut(NODE).agent = Some(self.agent_command().start());
+        self.world.start_agent(NODE);
     }
 
-    /// Returns the preStop hook of a daemon's container, which has no `POD_UID`.
     pub fn pre_stop(&self, daemon: &str) -> DaemonCommand {
-        let node = self.world.node(NODE);
-        DaemonCommand::new(
-            &format!("{daemon}-hook"),
-            binaries::ovn_chassis(),
-            &node.dir,
-        )
-        .args(["hook", "pre-stop", "--external", daemon])
-        .path_env("OVS_RUNDIR", &node.ovs_rundir)
-        .path_env("OVN_RUNDIR", &node.ovn_rundir)
-        .path_env("OVN_CHASSIS_RUN_DIR", &node.run_dir)
-        .env("RUST_LOG", LOG_FILTER)
+        self.world.pre_stop(NODE, daemon)
     }
 
     /// Acts as the kubelet.
-    fn delete_pod(&mut self) {
+    pub fn delete_pod(&mut self) {
         let daemons = ["ovn-controller", "ovs-vswitchd", "ovsdb-server"];
         for mut hook in daemons.map(|daemon| self.pre_stop(daemon).start()) {
             assert!(hook.wait(DEFAULT_TIMEOUT).success(), "{}", hook.log());
@@ -121,7 +82,7 @@ impl Cloud {
             assert!(daemon.wait(DEFAULT_TIMEOUT).success());
         }
         node.agent = None;
-        self.world.force_delete_pod("chassis-a");
+        self.world.force_delete_pod(&pod_name(NODE));
     }
 
     /// Returns everything in the node's database that somebody else has configured.
@@ -146,10 +107,6 @@ pub fn selecting(app: &str) -> Value {
     json!({"externalPods": {"selector": {"matchLabels": {"app": app}}}})
 }
 
-fn read_example(file: &str) -> String {
-    std::fs::read_to_string(repository_root().join("manifests/sidecar").join(file)).unwrap()
-}
-
 fn apply(world: &World, manifest: &str) {
     let path = world.dir.join("manifest.yaml");
     std::fs::write(&path, manifest).unwrap();
@@ -157,22 +114,12 @@ fn apply(world: &World, manifest: &str) {
     world.control_plane.kubectl(&arguments).unwrap();
 }
 
-/// Replaces the permissions of the controller with those that it has without the operator.
-fn use_minimal_permissions(world: &mut World) {
-    world.control_plane.discard_on_drop = true;
-    let adopt = [CHART, "--install", "--take-ownership", "--force-conflicts"];
-    let arguments = [&adopt[..], &[IMAGE_VALUES]].concat();
-    helm(&world.control_plane, "upgrade", &arguments).unwrap();
-    for binding in ["ovn-chassis-operator", "ovn-chassis-secrets"] {
-        let delete = ["delete", "clusterrolebinding", binding];
-        world.control_plane.kubectl(&delete).unwrap();
-    }
-}
-
 #[test]
 fn drains_with_minimal_permissions() {
     let mut cloud = Cloud::new();
-    use_minimal_permissions(&mut cloud.world);
+    let world = &cloud.world;
+    let binding = "ovn-chassis-client-certificate";
+    world.kube.delete(ROLE_BINDING, &world.namespace, binding);
     cloud.world.seed_gateway_ports("lr0", 2, &[(ID, 5)]);
     poll_until_true("ovn-controller to create br-int", DEFAULT_TIMEOUT, || {
         cloud.configuration().contains("br-int")
@@ -200,7 +147,7 @@ fn drains_with_minimal_permissions() {
     assert_eq!(world.node(NODE).external_id("ovn-cms-options"), ZONES);
 
     world.label(NODE, &[(CHASSIS_LABEL, None)]);
-    wait_for_message(world, NODE, &["have not been deleted: chassis-a"]);
+    wait_for_message(world, NODE, &["have not been deleted", &pod_name(NODE)]);
     cloud.world.controllers[0].pause();
     cloud.delete_pod();
     let world = &cloud.world;
@@ -225,9 +172,8 @@ fn drains_with_minimal_permissions() {
 #[test]
 fn chassis_that_needs_the_operator_says_so() {
     let mut world = World::new("no-operator", Topology::default().without_northd());
-    world.create_chassis(json!({}));
+    world.create_chassis(json!({"externalPods": null}));
     world.create_node_object(NODE, true, false);
-    world.has_operator = false;
     world.start_controller(&[], &[]);
 
     let fragments = [
@@ -258,7 +204,7 @@ fn wrong_selector_deletes_no_live_chassis() {
     assert_eq!(world.central.sbctl(&["get", "chassis", ID, "_uuid"]), row);
 
     patch_spec(world, selecting("chassis"));
-    wait_for_message(world, NODE, &["have not been deleted: chassis-a"]);
+    wait_for_message(world, NODE, &["have not been deleted", &pod_name(NODE)]);
     patch_spec(world, selecting("another-typo"));
     wait_for_message(world, NODE, &["app=another-typo"]);
     cloud.delete_pod();
@@ -327,7 +273,7 @@ fn examples_are_valid() {
     let world = World::with_guide_names(Topology::default().without_northd());
     for example in ["sidecar", "sidecar-openstack-helm"] {
         let directory = repository_root().join("manifests").join(example);
-        let arguments = ["create", "--dry-run=server", "-o", "name", "-f"];
+        let arguments = ["apply", "--dry-run=server", "-o", "name", "-f"];
         let arguments = [&arguments[..], &[directory.to_str().unwrap()]].concat();
         let created = world.control_plane.kubectl(&arguments).unwrap();
         assert!(

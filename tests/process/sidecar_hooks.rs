@@ -8,6 +8,7 @@ use rstest::rstest;
 use serde_json::json;
 use test_support::daemon::{Daemon, run};
 use test_support::kube_api::POD;
+use test_support::sidecar::pod_name;
 use test_support::timers::{CLAIM_TIMEOUT, Timer};
 use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT};
 use test_support::{logs, poll_until, poll_until_true};
@@ -20,7 +21,7 @@ use crate::make_before_break::{priorities, wait_lowered, wait_restored};
 use crate::sidecar::{Cloud, ID, NODE};
 
 /// A gateway that the test stands in for.
-const OTHER: &str = "other";
+pub const OTHER: &str = "other";
 const SHORT_RESPONSE_TIMEOUT: Timer = Timer::new("RESPONSE_TIMEOUT", 3000);
 
 impl Cloud {
@@ -49,13 +50,13 @@ impl Cloud {
         cloud
     }
 
-    fn with_successor() -> Self {
+    pub fn with_successor() -> Self {
         Self::with_port(&[(ID, 9), (OTHER, 6)])
     }
 
     /// Waits until the hook and the switch have exited cleanly. Returns the log of the switch.
     #[track_caller]
-    fn wait_for_stop(&mut self, mut hook: Daemon) -> String {
+    pub fn wait_for_stop(&mut self, mut hook: Daemon) -> String {
         assert!(hook.wait(DEFAULT_TIMEOUT).success(), "{}", hook.log());
         assert!(self.vswitchd.wait(DEFAULT_TIMEOUT).success());
         self.vswitchd.log()
@@ -70,7 +71,7 @@ impl Cloud {
                 .into_iter()
                 .chain(commands.split_whitespace()),
         ));
-        let agent = self.world.agent_command(&self.pod).arg("--external");
+        let agent = self.world.agent_command(&self.pod);
         self.world.node_mut(NODE).agent = Some(agent.env("POD_UID", uid).start());
     }
 
@@ -89,7 +90,7 @@ impl Cloud {
         });
     }
 
-    fn map_physnet1(&self, id: &str) {
+    pub fn map_physnet1(&self, id: &str) {
         let mapping = "other_config:ovn-bridge-mappings=\"physnet1:br-ex\"";
         self.world.central.sbctl(&["set", "chassis", id, mapping]);
     }
@@ -117,7 +118,7 @@ fn daemons_run_until_the_port_has_left(#[case] keeps_label: bool) {
     let mut cloud = Cloud::with_successor();
     let world = &cloud.world;
     world.label(NODE, &[(CHASSIS_LABEL, keeps_label.then_some("true"))]);
-    let path = POD.path(&world.namespace, "chassis-a");
+    let path = POD.path(&world.namespace, &pod_name(NODE));
     world
         .control_plane
         .kubectl(&["delete", "--raw", &path])

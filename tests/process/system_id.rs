@@ -1,13 +1,13 @@
-//! A node keeps its system-id when its database or any of our records is lost.
+//! A node keeps its system-id when any of our records is lost.
 
 use serde_json::json;
-
-use crate::history;
-use crate::node_removal::{remove_role_labels, wait_for_active_gateway};
 use test_support::central::Topology;
 use test_support::kube_api::{CONFIG_MAP, NODE, OVN_CHASSIS, OVN_CHASSIS_NODE};
 use test_support::poll_until;
 use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
+
+use crate::history;
+use crate::node_removal::{remove_role_labels, wait_for_active_gateway};
 
 /// Writes a system-id to the node's Open vSwitch database.
 pub fn set_system_id(world: &World, node: &str, id: &str) {
@@ -23,17 +23,6 @@ fn start_gateway(test: &str, node: &str) -> (World, String) {
     let id = world.recorded_system_id(node);
     assert_eq!(world.node(node).system_id(), id);
     (world, id)
-}
-
-/// Starts one chassis whose database already has a system-id.
-fn start_with_existing_id(test: &str, node: &str, id: &str) -> World {
-    let mut world = World::new(test, Topology::default().without_northd());
-    world.create_chassis(json!({}));
-    world.add_node(node, true, false);
-    set_system_id(&world, node, id);
-    world.start_controller(&[], &[]);
-    world.start_agent(node);
-    world
 }
 
 /// Asserts that both the OVNChassis status and the node's database have this system-id.
@@ -52,40 +41,6 @@ fn clear_status_nodes(world: &World) {
     world
         .kube
         .merge_status(OVN_CHASSIS, &world.namespace, &world.chassis, status);
-}
-
-#[test]
-fn survives_database_loss() {
-    let name = "lost-db-a";
-    let (mut world, id) = start_gateway("lost-db", name);
-
-    world.node_mut(name).wipe_database();
-
-    let node = world.node(name);
-    node.wait_external_id("system-id", &id);
-    poll_until("the other settings to be restored", DEFAULT_TIMEOUT, || {
-        let options = node.external_id("ovn-cms-options");
-        if options.contains("enable-chassis-as-gw") && !node.external_id("ovn-remote").is_empty() {
-            Ok(())
-        } else {
-            Err(options)
-        }
-    });
-    assert_eq!(world.recorded_system_id(name), id);
-}
-
-#[test]
-fn survives_database_and_agent_loss() {
-    let name = "lost-agent-a";
-    let (mut world, id) = start_gateway("lost-agent", name);
-
-    let node = world.node_mut(name);
-    node.agent.as_mut().unwrap().kill();
-    node.wipe_database();
-    node.agent.as_mut().unwrap().respawn();
-
-    node.wait_external_id("system-id", &id);
-    assert_eq!(world.recorded_system_id(name), id);
 }
 
 #[test]
@@ -137,7 +92,7 @@ fn survives_loss_of_all_records() {
 #[test]
 fn recreated_node_has_no_stale_rows() {
     let node = "recreated-a";
-    let (world, id) = start_gateway("recreated", node);
+    let (mut world, id) = start_gateway("recreated", node);
     world.central.seed_chassis(&[&id]);
     world.seed_gateway_ports("lr0", 2, &[(&id, 2)]);
 
@@ -147,6 +102,7 @@ fn recreated_node_has_no_stale_rows() {
     assert!(world.central.gateway_rows().is_empty());
 
     world.create_node_object(node, true, true);
+    world.start_agent(node);
     world.wait_applied(node);
     assert_eq!(world.recorded_system_id(node), world.node(node).system_id());
     let nodes = &world.chassis_object()["status"]["nodes"];
@@ -157,30 +113,14 @@ fn recreated_node_has_no_stale_rows() {
 #[test]
 fn survives_immediate_node_recreation() {
     let node = "replaced-a";
-    let (world, id) = start_gateway("replaced", node);
+    let (mut world, id) = start_gateway("replaced", node);
+    world.keep_pods();
 
     world.kube.delete(NODE, "", node);
     world.create_node_object(node, true, true);
 
     wait_for_active_gateway(&world, node);
     assert_system_id(&world, node, &id);
-}
-
-#[test]
-fn existing_id_is_adopted() {
-    let node = "existing-id-a";
-    let id = "rack7.host-3";
-    let world = start_with_existing_id("existing-id", node, id);
-
-    world.wait_applied(node);
-    assert_system_id(&world, node, id);
-    let object = world.kube.get(NODE, "", node).unwrap();
-    let annotations = &object["metadata"]["annotations"];
-    assert_eq!(annotations["ovn.openstack.c5c3.io/system-id"], id);
-
-    // Once recorded, the system-id overrides later changes on the node.
-    set_system_id(&world, node, "other");
-    world.node(node).wait_external_id("system-id", id);
 }
 
 #[test]

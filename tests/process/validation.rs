@@ -1,7 +1,6 @@
 //! The schema and CEL rules of the OVNChassis CRD, as enforced by a real API server.
 
 use serde_json::{Map, Value, json};
-
 use test_support::central::Topology;
 use test_support::kube_api::{OVN_CHASSIS, RequestError};
 use test_support::world::World;
@@ -12,7 +11,7 @@ type Response = Result<Value, RequestError>;
 
 /// Creates an OVNChassis with `changes` merged into the default spec. A null removes a field.
 fn create(world: &World, name: &str, changes: &Value) -> Response {
-    let mut spec = World::chassis_spec(changes);
+    let mut spec = World::operator_chassis_spec(changes);
     spec.as_object_mut()
         .unwrap()
         .retain(|_, value| !value.is_null());

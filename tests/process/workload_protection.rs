@@ -1,17 +1,17 @@
 //! Neither a selector edit nor `kubectl delete --cascade=orphan` stops a node's daemons.
 
 use serde_json::{Value, json};
-
-use crate::cordon::{annotate, gateway_pair, wait_for_reason};
-use crate::gateways::patch_spec;
-use crate::make_before_break::{wait_lowered, wait_restored};
 use test_support::central::Topology;
 use test_support::kube_api::{
     CONFIG_MAP, DAEMON_SET, Kind, NODE, OVN_CHASSIS, OVN_CHASSIS_NODE, ROLE_BINDING, SECRET,
     SERVICE_ACCOUNT,
 };
-use test_support::poll_until_true;
 use test_support::world::{ALLOW_LEAVING_ANNOTATION, CHASSIS_LABEL, DEFAULT_TIMEOUT, World};
+use test_support::{Mode, poll_until_true};
+
+use crate::cordon::{annotate, gateway_pair_in, wait_for_reason};
+use crate::gateways::patch_spec;
+use crate::make_before_break::{wait_lowered, wait_restored};
 
 const DEPENDENT_KINDS: [Kind; 6] = [
     OVN_CHASSIS_NODE,
@@ -126,9 +126,13 @@ fn delete_with_orphan_cascade(world: &World) {
 
 #[test]
 fn orphan_cascade_keeps_daemons() {
+    check_orphan_cascade(Mode::Sidecar, json!({}));
+}
+
+/// Deletes an OVNChassis with this `spec` and creates it again, with and without a controller.
+pub fn check_orphan_cascade(mode: Mode, spec: Value) {
     let nodes = ["kept-a", "kept-b"];
-    let (mut world, [parked, _]) = gateway_pair("kept", nodes, json!({}));
-    let spec = json!({"deletionPolicy": "Drain"});
+    let (mut world, [parked, _]) = gateway_pair_in(mode, "kept", nodes, json!({}));
     patch_spec(&world, spec.clone());
     annotate(&world, nodes[0], "ovn.openstack.c5c3.io/park", Some("true"));
     wait_lowered(&world, &parked);

@@ -69,7 +69,7 @@ pub struct Cluster {
 impl Cluster {
     /// Starts the databases and the controller, and labels all nodes as gateways.
     pub fn start() -> Self {
-        let mut world = World::new("chaos", Topology::raft().with_relay());
+        let mut world = World::with_operator("chaos", Topology::raft().with_relay());
         // The timers have to suit real daemons, and are part of what is tested.
         world.timers.clear();
         topology::create_logical_network(&world);

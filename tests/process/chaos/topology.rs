@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use test_support::daemon::{Daemon, run};
 use test_support::network::{Device, Namespace, ip};
 use test_support::node::SimNode;
-use test_support::poll_until;
 use test_support::world::{DEFAULT_TIMEOUT, World};
+use test_support::{Mode, poll_until};
 
 use super::snapshot::Snapshot;
 
@@ -128,7 +128,7 @@ pub struct Switch {
 
 impl Switch {
     pub fn start(world: &World) -> Self {
-        let host = SimNode::start("switch", world.dir.join("switch"));
+        let host = SimNode::start("switch", world.dir.join("switch"), Mode::Sidecar);
         vsctl(&host, "add-br switch");
         Self {
             _vswitchd: host.start_vswitchd(),

@@ -6,9 +6,9 @@ use serde_json::Value;
 use crate::kube_api::{self, CONFIG_MAP, EVENT, JOB, NODE, OVN_CHASSIS, OVN_CHASSIS_NODE};
 use crate::logs::wait_for_count;
 use crate::poll_until;
-use crate::world::{DEFAULT_TIMEOUT, World, find_node_status, hash8, job_has_condition};
-
-const OWNER_LABEL: &str = "ovn.openstack.c5c3.io/chassis-owner";
+use crate::world::{
+    DEFAULT_TIMEOUT, OWNER_LABEL, World, find_node_status, hash8, job_has_condition,
+};
 
 impl World {
     /// Returns the OVNChassis, or `Value::Null` if it does not exist.
@@ -49,23 +49,7 @@ impl World {
         }
     }
 
-    /// Returns the step of the node's update, or an empty string if it is not being updated.
-    pub fn update_step(&self, node: &str) -> String {
-        let chassis_node = self.chassis_node(node).unwrap_or_default();
-        let step = chassis_node["spec"]["currentUpdate"]["step"].as_str();
-        step.unwrap_or_default().to_owned()
-    }
-
-    /// Waits until [`Self::update_step`] returns `step`.
-    #[track_caller]
-    pub fn wait_for_step(&self, node: &str, step: &str) {
-        poll_until(&format!("step {step:?} on {node}"), DEFAULT_TIMEOUT, || {
-            let actual = self.update_step(node);
-            (actual == step).then_some(()).ok_or(actual)
-        });
-    }
-
-    /// Returns the value of the Node's ownership label, which both DaemonSets select on.
+    /// Returns the value of the Node's ownership label.
     pub fn owner_label(&self, node: &str) -> Option<String> {
         let object = self.kube.get(NODE, "", node)?;
         object["metadata"]["labels"][OWNER_LABEL]

@@ -42,6 +42,7 @@ pub const CONFIG_MAP: Kind = Kind::namespaced("v1", "ConfigMap", "configmaps");
 pub const EVENT: Kind = Kind::namespaced("v1", "Event", "events");
 pub const SERVICE_ACCOUNT: Kind = Kind::namespaced("v1", "ServiceAccount", "serviceaccounts");
 pub const RESOURCE_QUOTA: Kind = Kind::namespaced("v1", "ResourceQuota", "resourcequotas");
+pub const ROLE: Kind = Kind::namespaced("rbac.authorization.k8s.io/v1", "Role", "roles");
 pub const ROLE_BINDING: Kind = Kind::namespaced(
     "rbac.authorization.k8s.io/v1",
     "RoleBinding",
@@ -71,7 +72,7 @@ impl Kind {
         }
     }
 
-    const fn cluster_scoped(
+    pub const fn cluster_scoped(
         api_version: &'static str,
         kind: &'static str,
         plural: &'static str,

@@ -11,6 +11,8 @@
 //! Most tests start by creating a [`World`](world::World), which leases a control plane from a
 //! small pool. The lease is exclusive because the controller watches all namespaces, so two tests
 //! on one API server would see each other's objects.
+//!
+//! A world is in [`sidecar`] mode, unless the test asks for the [`operator`].
 
 pub mod binaries;
 pub mod central;
@@ -19,11 +21,12 @@ pub mod daemon;
 mod expect;
 pub mod fuzz;
 pub mod kube_api;
-pub mod kubelet;
+mod kubelet;
 pub mod logs;
 pub mod monitor;
 pub mod network;
 pub mod node;
+pub mod operator;
 pub mod ovsdb;
 pub mod pki;
 pub mod proxy;
@@ -31,6 +34,7 @@ mod reconciles;
 pub mod recorder;
 pub mod scratch;
 mod seed;
+pub mod sidecar;
 pub mod timers;
 pub mod world;
 
@@ -45,6 +49,13 @@ use tokio::runtime::Runtime;
 /// does not take the CPU from what it waits for.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Who runs and configures the daemons.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    Sidecar,
+    Operator,
+}
 
 /// Returns the top-level directory of the checkout.
 pub fn repository_root() -> &'static Path {

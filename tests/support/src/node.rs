@@ -10,7 +10,7 @@ use crate::central::Central;
 use crate::daemon::{CommandError, Daemon, DaemonCommand, LOG_TO_CONSOLE, run};
 use crate::pki::TlsFiles;
 use crate::world::DEFAULT_TIMEOUT;
-use crate::{binaries, poll_until};
+use crate::{Mode, binaries, poll_until};
 
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -28,7 +28,8 @@ pub struct SimNode {
     pub ovn_rundir: PathBuf,
     /// The directory that the agent shares with the hooks.
     pub run_dir: PathBuf,
-    /// The `POD_UID` of `ovsdb-server` and of agents that are started from now on.
+    /// With the operator, the `POD_UID` of `ovsdb-server` and of agents that are started from now
+    /// on.
     pub pod_uid: String,
     pub database: Daemon,
     pub ovn_controller: Option<Daemon>,
@@ -37,7 +38,7 @@ pub struct SimNode {
 
 impl SimNode {
     /// Starts the node's `ovsdb-server` on an empty database.
-    pub fn start(name: &str, directory: PathBuf) -> Self {
+    pub fn start(name: &str, directory: PathBuf, mode: Mode) -> Self {
         let ovs_rundir = directory.join("ovs");
         let ovn_rundir = directory.join("ovn");
         let run_dir = directory.join("run");
@@ -46,16 +47,20 @@ impl SimNode {
         }
         create_database(&directory.join("conf.db"));
 
-        // The agent only writes to a database that was started by our entrypoint.
         let pod_uid = "pod-1".to_owned();
-        let database = DaemonCommand::new("ovsdb-server", binaries::ovn_chassis(), &directory)
-            .args(["hook", "start", "ovsdb-server"])
-            .env("POD_UID", &pod_uid)
-            .path_env("OVS_RUNDIR", &ovs_rundir)
-            .path_env("OVN_RUNDIR", &ovn_rundir)
-            .path_env("OVS_DBDIR", &directory)
-            .path_env("OVN_CHASSIS_RUN_DIR", &run_dir)
-            .start();
+        let database = match mode {
+            Mode::Sidecar => plain_database(&directory, &ovs_rundir),
+            // The operator's agent only writes to a database that its entrypoint has started.
+            Mode::Operator => {
+                DaemonCommand::new("ovsdb-server", binaries::ovn_chassis(), &directory)
+                    .args(["hook", "start", "--operator", "ovsdb-server"])
+                    .env("POD_UID", &pod_uid)
+                    .path_env("OVS_RUNDIR", &ovs_rundir)
+                    .path_env("OVN_RUNDIR", &ovn_rundir)
+                    .path_env("OVS_DBDIR", &directory)
+                    .path_env("OVN_CHASSIS_RUN_DIR", &run_dir)
+            }
+        };
 
         let node = Self {
             name: name.into(),
@@ -65,26 +70,12 @@ impl SimNode {
             ovn_rundir,
             run_dir,
             pod_uid,
-            database,
+            database: database.start(),
             ovn_controller: None,
             agent: None,
         };
         node.wait_for_database();
         node
-    }
-
-    /// Replaces our entrypoint with a plain `ovsdb-server`, as somebody else's pod would run it.
-    pub fn use_plain_database(&mut self) {
-        self.database.terminate(EXIT_TIMEOUT);
-        let pidfile = self.ovs_rundir.join("ovsdb-server.pid");
-        self.database = DaemonCommand::new("ovsdb-server", "ovsdb-server", &self.dir)
-            .arg(self.dir.join("conf.db").display().to_string())
-            .arg(format!("--remote=p{}", self.database_remote()))
-            .arg(format!("--pidfile={}", pidfile.display()))
-            .args(LOG_TO_CONSOLE)
-            .path_env("OVS_RUNDIR", &self.ovs_rundir)
-            .start();
-        self.wait_for_database();
     }
 
     fn database_remote(&self) -> String {
@@ -146,6 +137,18 @@ impl SimNode {
         let column = format!("external_ids:{key}");
         let value = self.vsctl(&["--if-exists", "get", "open_vswitch", ".", &column]);
         value.trim().trim_matches('"').to_owned()
+    }
+
+    /// Sets keys of `Open_vSwitch.external_ids`.
+    #[track_caller]
+    pub fn set_external_ids(&self, pairs: &[(&str, &str)]) {
+        let pairs = pairs.iter();
+        let settings: Vec<_> = pairs
+            .map(|(key, value)| format!("external_ids:{key}={value:?}"))
+            .collect();
+        let mut arguments = vec!["set", "open_vswitch", "."];
+        arguments.extend(settings.iter().map(String::as_str));
+        self.vsctl(&arguments);
     }
 
     #[track_caller]
@@ -226,6 +229,17 @@ impl SimNode {
             .args(arguments);
         run(&mut command, Duration::from_secs(6)).map(drop)
     }
+}
+
+fn plain_database(directory: &Path, ovs_rundir: &Path) -> DaemonCommand {
+    let socket = ovs_rundir.join("db.sock");
+    let pidfile = ovs_rundir.join("ovsdb-server.pid");
+    DaemonCommand::new("ovsdb-server", "ovsdb-server", directory)
+        .arg(directory.join("conf.db").display().to_string())
+        .arg(format!("--remote=punix:{}", socket.display()))
+        .arg(format!("--pidfile={}", pidfile.display()))
+        .args(LOG_TO_CONSOLE)
+        .path_env("OVS_RUNDIR", ovs_rundir)
 }
 
 fn next_encap_ip() -> String {

@@ -13,18 +13,22 @@ use crate::central::{Central, Topology};
 use crate::control_plane::{PooledControlPlane, base64};
 use crate::daemon::{Daemon, DaemonCommand};
 use crate::kube_api::{
-    self, JOB, KubeApi, LEASE, NAMESPACE, NODE, OVN_CENTRAL, OVN_CHASSIS, OVN_CHASSIS_NODE, POD,
-    SECRET, SERVICE_ACCOUNT,
+    self, JOB, KubeApi, LEASE, NAMESPACE, NODE, OVN_CENTRAL, OVN_CHASSIS, OVN_CHASSIS_NODE, SECRET,
+    SERVICE_ACCOUNT,
 };
 use crate::node::SimNode;
 use crate::recorder::Recorder;
 use crate::scratch::ScratchDir;
+use crate::sidecar::{self, PodCollector};
 use crate::timers::{SHORT_TIMERS, Timer};
-use crate::{binaries, scratch};
+use crate::{Mode, binaries, scratch};
 
 pub const CHASSIS_LABEL: &str = "openstack.c5c3.io/chassis";
 pub const ALLOW_LEAVING_ANNOTATION: &str = "ovn.openstack.c5c3.io/allow-leaving";
 pub const GATEWAY_LABEL: &str = "openstack.c5c3.io/gateway";
+pub const OWNER_LABEL: &str = "ovn.openstack.c5c3.io/chassis-owner";
+/// The controller's image.
+pub const IMAGE: &str = "registry.example/ovn-chassis:test";
 /// The namespace of the controller's ServiceAccount and Lease, as in the manifests.
 pub const SYSTEM_NAMESPACE: &str = "ovn-chassis-system";
 /// The timeout for steps that normally take less than a second. It allows for a loaded machine.
@@ -32,8 +36,8 @@ pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Includes the trace lines, by which tests know that a loop has run.
 pub const LOG_FILTER: &str = "info,ovn_chassis=trace";
 
-const CONTROLLER_SERVICE_ACCOUNT: &str = "ovn-chassis-controller";
-const CLIENT_SECRET: &str = "central-client";
+pub(crate) const CONTROLLER_SERVICE_ACCOUNT: &str = "ovn-chassis-controller";
+pub(crate) const CLIENT_SECRET: &str = "central-client";
 const MAX_LABEL_VALUE_LENGTH: usize = 63;
 
 /// Everything that one test runs. If the test fails, objects and logs are printed on drop.
@@ -41,6 +45,7 @@ const MAX_LABEL_VALUE_LENGTH: usize = 63;
 pub struct World {
     pub controllers: Vec<Daemon>,
     pub nodes: BTreeMap<String, SimNode>,
+    pub(crate) pod_collector: Option<PodCollector>,
     pub recorder: Recorder,
     pub central: Central,
     /// A client with administrator permissions.
@@ -54,25 +59,42 @@ pub struct World {
     pub control_plane: PooledControlPlane,
     /// The metrics port of each controller replica.
     pub metrics_ports: Vec<u16>,
-    /// Whether the controllers that are started from now on include the operator.
-    pub has_operator: bool,
+    /// The mode of the objects and processes that are created from now on.
+    pub mode: Mode,
     /// The timers of the controllers and agents that are started from now on. All others have their
     /// default length.
     pub timers: Vec<Timer>,
 }
 
 impl World {
-    /// Creates a world with databases and an OVNCentral, but no nodes, OVNChassis or controller.
+    /// Creates a world in sidecar mode with databases and an OVNCentral, but no nodes, OVNChassis
+    /// or controller.
     pub fn new(test: &str, topology: Topology) -> Self {
+        Self::in_mode(Mode::Sidecar, test, topology)
+    }
+
+    pub fn in_mode(mode: Mode, test: &str, topology: Topology) -> Self {
         static NEXT_ID: AtomicUsize = AtomicUsize::new(0);
         let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
-        Self::with_names(id, topology, &format!("{test}-{id}"), "drain", "central")
+        Self::with_names(
+            mode,
+            id,
+            topology,
+            &format!("{test}-{id}"),
+            "drain",
+            "central",
+        )
     }
 
     /// Like [`Self::new`], with the namespace and object names that the drain guide uses.
     pub fn with_guide_names(topology: Topology) -> Self {
+        Self::with_guide_names_in(Mode::Sidecar, topology)
+    }
+
+    pub fn with_guide_names_in(mode: Mode, topology: Topology) -> Self {
         static NEXT_ID: AtomicUsize = AtomicUsize::new(1000);
         Self::with_names(
+            mode,
             NEXT_ID.fetch_add(1, Ordering::Relaxed),
             topology,
             "openstack",
@@ -82,22 +104,29 @@ impl World {
     }
 
     fn with_names(
+        mode: Mode,
         id: usize,
         topology: Topology,
         namespace: &str,
         chassis: &str,
         central_name: &str,
     ) -> Self {
-        let pooled = PooledControlPlane::acquire();
+        let pooled = PooledControlPlane::acquire_for(mode);
         let directory = ScratchDir::new(&format!("w{id}"));
         let kube = pooled.admin.clone();
         prepare_namespace(&kube, namespace);
+        let mut pod_collector = None;
+        if mode == Mode::Sidecar {
+            sidecar::grant_permissions(&kube, namespace);
+            pod_collector = Some(PodCollector::start(kube.clone(), namespace.to_owned()));
+        }
 
         let recorder = Recorder::start(&kube, namespace, &[OVN_CHASSIS, OVN_CHASSIS_NODE, JOB]);
         let central = Central::start_named(topology, directory.path(), central_name, namespace);
         let world = Self {
             controllers: Vec::new(),
             nodes: BTreeMap::new(),
+            pod_collector,
             recorder,
             central,
             kube,
@@ -107,7 +136,7 @@ impl World {
             dir: directory,
             control_plane: pooled,
             metrics_ports: Vec::new(),
-            has_operator: true,
+            mode,
             timers: SHORT_TIMERS.to_vec(),
         };
 
@@ -121,20 +150,24 @@ impl World {
     /// Creates a world with an OVNChassis, a controller and an agent on each of `nodes`, and waits
     /// until all settings are applied. `gateways` is a subset of `nodes`.
     pub fn ready(test: &str, topology: Topology, nodes: &[&str], gateways: &[&str]) -> Self {
-        let mut world = Self::new(test, topology);
-        world.create_chassis(json!({}));
+        Self::new(test, topology).with_nodes(nodes, gateways)
+    }
+
+    /// Turns a new world into one like that of [`Self::ready`].
+    pub fn with_nodes(mut self, nodes: &[&str], gateways: &[&str]) -> Self {
+        self.create_chassis(json!({}));
         for name in nodes {
-            world.add_node(name, true, gateways.contains(name));
+            self.add_node(name, true, gateways.contains(name));
         }
 
-        world.start_controller(&[], &[]);
+        self.start_controller(&[], &[]);
         for name in nodes {
-            world.start_agent(name);
+            self.start_agent(name);
         }
         for name in nodes {
-            world.wait_applied(name);
+            self.wait_applied(name);
         }
-        world
+        self
     }
 
     /// Returns the `data` of a Secret that holds the OVN client certificate.
@@ -179,15 +212,18 @@ impl World {
 
     /// Returns the default OVNChassis spec, with top-level fields replaced by `overrides`.
     pub fn chassis_spec(overrides: &Value) -> Value {
-        Self::chassis_spec_for("central", overrides)
+        Self::chassis_spec_for(Mode::Sidecar, "central", overrides)
     }
 
-    fn chassis_spec_for(central: &str, overrides: &Value) -> Value {
+    pub(crate) fn chassis_spec_for(mode: Mode, central: &str, overrides: &Value) -> Value {
         let mut spec = json!({
             "centralRef": {"name": central},
             "nodeSelector": {CHASSIS_LABEL: "true"},
             "gateway": {"nodeSelector": {GATEWAY_LABEL: "true"}},
         });
+        if mode == Mode::Sidecar {
+            spec["externalPods"] = json!({"selector": {"matchLabels": {"app": "chassis"}}});
+        }
         for (key, value) in overrides.as_object().into_iter().flatten() {
             spec[key] = value.clone();
         }
@@ -198,17 +234,21 @@ impl World {
     pub fn create_chassis(&self, overrides: Value) -> Value {
         let chassis = json!({
             "metadata": {"name": self.chassis},
-            "spec": Self::chassis_spec_for(&self.central_name, &overrides),
+            "spec": Self::chassis_spec_for(self.mode, &self.central_name, &overrides),
         });
         self.kube.create(OVN_CHASSIS, &self.namespace, chassis)
     }
 
-    /// Creates a Node and starts its Open vSwitch database, but no agent.
+    /// Creates a Node and starts its Open vSwitch database, but no agent. In sidecar mode, it also
+    /// writes the node's settings.
     pub fn add_node(&mut self, name: &str, chassis: bool, gateway: bool) {
         self.create_node_object(name, chassis, gateway);
         if !self.nodes.contains_key(name) {
             let directory = self.dir.join(format!("n{}", self.nodes.len()));
-            let node = SimNode::start(name, directory);
+            let node = SimNode::start(name, directory, self.mode);
+            if self.mode == Mode::Sidecar {
+                self.configure_node(&node);
+            }
             self.nodes.insert(name.into(), node);
         }
     }
@@ -275,8 +315,8 @@ impl World {
         self.controllers.len() - 1
     }
 
-    /// Returns the command for the next controller replica, which runs with the RBAC permissions of
-    /// the controller's ServiceAccount.
+    /// Returns the command for the next controller replica, which has a token of the controller's
+    /// ServiceAccount.
     pub fn controller_command(
         &mut self,
         arguments: &[&str],
@@ -286,14 +326,9 @@ impl World {
         let name = format!("controller{index}");
 
         let kubeconfig = self.dir.join(format!("{name}.kubeconfig"));
-        let user = format!("system:serviceaccount:{SYSTEM_NAMESPACE}:{CONTROLLER_SERVICE_ACCOUNT}");
-        let groups = [
-            "system:serviceaccounts",
-            &format!("system:serviceaccounts:{SYSTEM_NAMESPACE}"),
-            "system:authenticated",
-        ];
+        let token = self.request_token(SYSTEM_NAMESPACE, CONTROLLER_SERVICE_ACCOUNT, None);
         self.control_plane
-            .kubeconfig_as(&kubeconfig, &user, &groups);
+            .kubeconfig(&kubeconfig, json!({"token": token}));
 
         let metrics_port = scratch::free_port();
         self.metrics_ports.push(metrics_port);
@@ -303,11 +338,11 @@ impl World {
             .args(["--lease-namespace", SYSTEM_NAMESPACE])
             .args(["--identity", &format!("replica-{index}")])
             .args(["--metrics-addr", &format!("127.0.0.1:{metrics_port}")])
-            .args(["--image", "registry.example/ovn-chassis:test"])
+            .args(["--image", IMAGE])
             .path_env("KUBECONFIG", &kubeconfig)
             .timers(&self.timers)
             .env("RUST_LOG", LOG_FILTER);
-        if self.has_operator {
+        if self.mode == Mode::Operator {
             command = command.arg("--operator");
         }
         if !arguments.contains(&"--dead-agent-wait-seconds") {
@@ -333,12 +368,22 @@ impl World {
         self.controllers[0].respawn();
     }
 
-    /// Starts the node's agent with a token that is bound to a pod on that node.
+    /// Starts or replaces the node's agent, with a token that is bound to a pod on that node.
     pub fn start_agent(&mut self, name: &str) {
-        let service_account = format!("{}-agent", self.chassis);
-        let pod = self.create_agent_pod(name, &service_account);
-        let agent = self.agent_command(&pod).start();
-        self.node_mut(name).agent = Some(agent);
+        let pod = match self.mode {
+            Mode::Sidecar => self.ensure_pod(name),
+            Mode::Operator => self.create_agent_pod(name),
+        };
+        self.node_mut(name).agent = None;
+        self.node_mut(name).agent = Some(self.agent_command(&pod).start());
+    }
+
+    /// Kills the node's agent, if it has one, so that the test can report on its behalf.
+    pub fn stop_agent(&mut self, name: &str) {
+        let node = self.nodes.get_mut(name);
+        if let Some(agent) = node.and_then(|node| node.agent.as_mut()) {
+            agent.kill();
+        }
     }
 
     /// Returns the command for an agent with the node and the ServiceAccount of `pod`.
@@ -346,7 +391,8 @@ impl World {
         let name = pod["spec"]["nodeName"].as_str().unwrap_or_default();
         let service_account = pod["spec"]["serviceAccountName"].as_str();
         let pod_name = pod["metadata"]["name"].as_str().unwrap_or_default();
-        let token = self.request_token(service_account.unwrap_or_default(), pod);
+        let service_account = service_account.unwrap_or_default();
+        let token = self.request_token(&self.namespace, service_account, Some(pod));
 
         let node = self.node(name);
         let kubeconfig = node.dir.join("agent.kubeconfig");
@@ -354,42 +400,42 @@ impl World {
             .kubeconfig(&kubeconfig, json!({"token": token}));
 
         let metrics_address = format!("127.0.0.1:{}", scratch::free_port());
-        DaemonCommand::new("agent", binaries::ovn_chassis(), &node.dir)
+        let command = DaemonCommand::new("agent", binaries::ovn_chassis(), &node.dir)
             .arg("agent")
             .args(["--node-name", name])
             .args(["--namespace", &self.namespace])
             .path_arg("--ovs-rundir", &node.ovs_rundir)
             .path_arg("--ovn-rundir", &node.ovn_rundir)
             .path_arg("--run-dir", &node.run_dir)
-            .args(["--encap-ip", &node.encap_ip])
             .args(["--metrics-addr", &metrics_address])
             .path_env("KUBECONFIG", &kubeconfig)
             .env("POD_NAME", pod_name)
             .env("POD_NAMESPACE", &self.namespace)
-            .env("POD_UID", &node.pod_uid)
             .env("NODE_NAME", name)
-            .env("HOST_IP", &node.encap_ip)
             .timers(&self.timers)
-            .env("RUST_LOG", LOG_FILTER)
+            .env("RUST_LOG", LOG_FILTER);
+        match self.mode {
+            Mode::Sidecar => {
+                let uid = pod["metadata"]["uid"].as_str().unwrap_or_default();
+                command.env("POD_UID", uid)
+            }
+            Mode::Operator => command
+                .arg("--operator")
+                .env("POD_UID", &node.pod_uid)
+                .env("HOST_IP", &node.encap_ip),
+        }
     }
 
-    /// Reports the node as healthy on behalf of its agent, with `pod` running the daemons of its
-    /// DaemonSet.
+    /// Reports the node as healthy on behalf of its agent.
     ///
     /// A real agent is killed first. It finds no datapath here and would overwrite the status.
-    pub fn fake_healthy_agent(&mut self, node: &str, pod: &str) {
-        if let Some(agent) = self
-            .nodes
-            .get_mut(node)
-            .and_then(|node| node.agent.as_mut())
-        {
-            agent.kill();
-        }
+    pub fn make_healthy(&mut self, node: &str) {
+        self.stop_agent(node);
+        self.report_healthy(node, json!({}));
+    }
 
-        let pod = self
-            .kube
-            .get(POD, &self.namespace, pod)
-            .expect("no such pod");
+    /// Merges `status` and the conditions of a healthy node into the node's status.
+    pub(crate) fn report_healthy(&self, node: &str, mut status: Value) {
         let conditions = ["Applied", "OVSReady", "ControllerReady"].map(|condition_type| {
             json!({
                 "type": condition_type,
@@ -399,11 +445,7 @@ impl World {
                 "lastTransitionTime": "2026-01-01T00:00:00Z",
             })
         });
-        let field = match pod["metadata"]["labels"]["app.kubernetes.io/component"].as_str() {
-            Some("ovn-controller") => "controllerPod",
-            _ => "reportedBy",
-        };
-        let status = json!({"conditions": conditions, field: pod["metadata"]["uid"]});
+        status["conditions"] = json!(conditions);
         self.merge_node_status(node, status);
         self.report_idle(node);
     }

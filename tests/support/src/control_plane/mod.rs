@@ -15,7 +15,8 @@ pub use self::pool::PooledControlPlane;
 use crate::daemon::{CommandError, Daemon, DaemonCommand, run};
 use crate::kube_api::{CONFIG_MAP, CRD, JSON, KubeApi, NAMESPACE};
 use crate::pki::{self, CertificateAuthority};
-use crate::{binaries, poll_until, repository_root, runtime, scratch};
+use crate::world::{CONTROLLER_SERVICE_ACCOUNT, IMAGE, SYSTEM_NAMESPACE};
+use crate::{Mode, binaries, poll_until, poll_until_true, repository_root, runtime, scratch};
 
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(90);
 const READINESS_PROBE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -31,6 +32,8 @@ pub struct ControlPlane {
     etcd: Daemon,
     etcd_url: String,
     pub api_server: Daemon,
+    /// Which permissions [`Self::set_mode`] has given the controller.
+    mode: Mode,
 }
 
 impl ControlPlane {
@@ -61,6 +64,7 @@ impl ControlPlane {
             etcd,
             etcd_url,
             api_server,
+            mode: Mode::Sidecar,
         };
         control_plane.wait_until_ready();
         control_plane
@@ -166,8 +170,8 @@ impl ControlPlane {
         });
     }
 
-    /// Installs our CRDs, roles and admission policies, and a schemaless OVNCentral CRD. Returns
-    /// once they are in effect.
+    /// Installs the CRDs, roles and admission policies of a default installation, and a schemaless
+    /// OVNCentral CRD. Returns once they are in effect.
     pub fn install_product(&self) {
         self.apply_crds(&Self::crds());
         let central = schemaless_crd("ovn.openstack.c5c3.io", "v1alpha1", "OVNCentral");
@@ -182,12 +186,52 @@ impl ControlPlane {
             "chart/templates/kept/crd-protection.yaml",
             "chart/templates/kept/node-account.yaml",
             "manifests/base/rbac.yaml",
-            "manifests/base/confinement.yaml",
-            "manifests/operator/operator.yaml",
         ] {
             self.apply_file(&repository_root().join(file));
         }
+
+        let policy = repository_root().join("manifests/base/confinement.yaml");
+        let policy = fs::read_to_string(policy).expect("failed to read the policy");
+        let (before, rest) = policy.split_once("\"'ovn-chassis:").expect("no image");
+        let (_, after) = rest.split_once('\n').expect("no image");
+        let path = self.dir.join("confinement.yaml");
+        fs::write(&path, format!("{before}\"'{IMAGE}'\"\n{after}"))
+            .expect("failed to write the policy");
+        self.apply_file(&path);
         self.wait_for_policies();
+    }
+
+    /// Grants or revokes the permissions of the operator, and waits until that is in effect.
+    fn set_mode(&mut self, mode: Mode) {
+        if self.mode == mode {
+            return;
+        }
+        let path = repository_root().join("manifests/operator/operator.yaml");
+        match mode {
+            Mode::Operator => self.apply_file(&path),
+            Mode::Sidecar => {
+                self.kubectl(&["delete", "--wait=false", "-f", &path.display().to_string()])
+                    .unwrap_or_else(|error| panic!("{error}"));
+            }
+        }
+
+        poll_until_true("the permissions to change", STARTUP_TIMEOUT, || {
+            let kinds = [("apps", "daemonsets"), ("", "secrets")];
+            kinds.into_iter().all(|(group, resource)| {
+                self.controller_may_create(group, resource) == (mode == Mode::Operator)
+            })
+        });
+        self.mode = mode;
+    }
+
+    fn controller_may_create(&self, group: &str, resource: &str) -> bool {
+        let review = json!({"spec": {
+            "user": format!("system:serviceaccount:{SYSTEM_NAMESPACE}:{CONTROLLER_SERVICE_ACCOUNT}"),
+            "resourceAttributes": {"verb": "create", "group": group, "resource": resource},
+        }});
+        let path = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
+        let response = self.admin.request("POST", path, JSON, Some(&review));
+        response.expect("failed to review the access")["status"]["allowed"] == true
     }
 
     /// Waits until the admission policies are enforced.

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::ControlPlane;
 use crate::kube_api::{self, JSON, Kind, KubeApi, MERGE_PATCH};
-use crate::runtime;
+use crate::{Mode, runtime};
 
 /// Most tests spend their time waiting, so it takes this many to keep two cores busy.
 const DEFAULT_POOL_SIZE: usize = 6;
@@ -61,8 +61,20 @@ pub struct PooledControlPlane {
 }
 
 impl PooledControlPlane {
-    /// Takes an idle control plane, starts one if the pool has room, or waits for one.
+    /// Takes an idle control plane, starts one if the pool has room, or waits for one. It has a
+    /// default installation, in which the controller is confined.
     pub fn acquire() -> Self {
+        Self::acquire_for(Mode::Sidecar)
+    }
+
+    /// Like [`Self::acquire`], with the permissions that the controller has in `mode`.
+    pub fn acquire_for(mode: Mode) -> Self {
+        let mut lease = Self::acquire_any();
+        lease.set_mode(mode);
+        lease
+    }
+
+    fn acquire_any() -> Self {
         let mut pool = LEASE_RELEASED
             .wait_while(lock_pool(), |pool| {
                 pool.idle.is_empty() && pool.leased >= pool_size()

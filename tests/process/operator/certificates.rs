@@ -6,9 +6,6 @@ use std::time::{Duration, SystemTime};
 
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
 use serde_json::{Value, json};
-
-use crate::gateways::patch_spec;
-use crate::host_options::annotate_hostname;
 use test_support::central::Topology;
 use test_support::control_plane::base64;
 use test_support::daemon::{CommandError, Daemon, DaemonCommand, run};
@@ -17,6 +14,9 @@ use test_support::node::SimNode;
 use test_support::pki::{CertificateAuthority, TlsFiles};
 use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, World};
 use test_support::{binaries, poll_until, scratch, timers};
+
+use super::host_options::annotate_hostname;
+use crate::gateways::patch_spec;
 
 const ISSUER: Kind = Kind {
     api_version: "cert-manager.io/v1",
@@ -48,7 +48,7 @@ struct Fixture {
 
 impl Fixture {
     fn new(test: &str, nodes: &[&str]) -> Self {
-        Self::with_world(World::new(test, Topology::default()), nodes)
+        Self::with_world(World::with_operator(test, Topology::default()), nodes)
     }
 
     fn with_world(world: World, nodes: &[&str]) -> Self {
@@ -530,7 +530,7 @@ fn renewed_certificate_is_used() {
 /// OVN's RBAC does not let the node update the hostname in its own row.
 #[test]
 fn port_binds_after_hostname_change_and_revert() {
-    let mut world = World::new("rename", Topology::default());
+    let mut world = World::with_operator("rename", Topology::default());
     world.use_default_timer(timers::VERIFICATION_PERIOD);
     let fixture = Fixture::with_world(world, &["rename-a"]);
     let world = &fixture.world;

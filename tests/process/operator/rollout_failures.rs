@@ -2,18 +2,18 @@
 //! that they choose the result of each verification.
 
 use serde_json::{Value, json};
-
-use crate::gateways::bind_port;
-use crate::gitops::check_health;
-use crate::make_before_break::priorities;
-use crate::scale::{applied_status, revision_of};
 use test_support::central::Topology;
 use test_support::kube_api::{
     DAEMON_SET, NAMESPACE, OVN_CENTRAL, OVN_CHASSIS, OVN_CHASSIS_NODE, POD,
 };
-use test_support::kubelet::PodReplacement;
+use test_support::operator::PodReplacement;
 use test_support::world::{DEFAULT_TIMEOUT, World, hash8};
 use test_support::{poll_until, poll_until_true, timers};
+
+use crate::gateways::bind_port;
+use crate::gitops::check_health;
+use crate::make_before_break::priorities;
+use crate::simulated_agents::{applied_status, revision_of};
 
 const FORCE: &str = "ovn.openstack.c5c3.io/force-revision";
 const RETRY: &str = "ovn.openstack.c5c3.io/retry-revision";
@@ -74,7 +74,7 @@ fn start(test: &str, nodes: &[&str], gateways: &[&str]) -> World {
 }
 
 fn start_with(test: &str, topology: Topology, nodes: &[&str], gateways: &[&str]) -> World {
-    let mut world = World::new(test, topology);
+    let mut world = World::with_operator(test, topology);
     world.create_chassis(mapping("ext", "br-ex"));
     world.start_controller(&[], &[]);
     for node in nodes {
@@ -210,7 +210,7 @@ fn gateway_is_parked_for_settings() {
     });
 
     patch_chassis(&world, json!({"spec": mapping("ext", "br-new")}));
-    crate::rollout_order::wait_for_top_priority(&world, "lr0-p0", "other");
+    super::rollout_order::wait_for_top_priority(&world, "lr0-p0", "other");
     assert_never_had(&world, gateway, "br-new");
     bind_port(&world, "lr0-p0", "other");
     wait_for_bridge(&world, gateway, "br-new");

@@ -1,17 +1,19 @@
 //! The settings that the agent writes to a node's Open vSwitch database, and those it preserves.
 
-use serde_json::{Map, Value, json};
-
 use ovn_chassis_api::OVNChassis;
 use ovn_chassis_operator::resources::rbac;
+use serde_json::{Map, Value, json};
 use test_support::central::Topology;
-use test_support::kube_api::{
-    self, NODE, OVN_CHASSIS, OVN_CHASSIS_NODE, ROLE_BINDING, SERVICE_ACCOUNT,
-};
-use test_support::monitor::RowMonitor;
-use test_support::proxy::ProxyMode;
+use test_support::kube_api::{NODE, OVN_CHASSIS, OVN_CHASSIS_NODE, ROLE_BINDING, SERVICE_ACCOUNT};
 use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 use test_support::{poll_until, poll_until_true};
+
+use crate::cordon::wait_for_reason;
+use crate::failover::report;
+use crate::local_database::{
+    count_writes, is_agent_running, monitor_external_ids, start_ovn_controller,
+    wait_for_node_condition,
+};
 
 const CMS_OPTIONS: &str = "ovn-cms-options";
 const GATEWAY_OPTION: &str = "enable-chassis-as-gw";
@@ -27,16 +29,11 @@ const FOREIGN_SETTINGS: [&str; 5] = [
 ];
 
 fn start_chassis(test: &str, node: &str) -> World {
-    World::ready(test, Topology::default().without_northd(), &[node], &[])
+    World::ready_with_operator(test, Topology::default().without_northd(), &[node], &[])
 }
 
 fn start_gateway(test: &str, node: &str) -> World {
-    World::ready(test, Topology::default().without_northd(), &[node], &[node])
-}
-
-fn start_ovn_controller(world: &mut World, node: &str) {
-    let node = world.nodes.get_mut(node).unwrap();
-    node.start_ovn_controller(&world.central);
+    World::ready_with_operator(test, Topology::default().without_northd(), &[node], &[node])
 }
 
 fn patch_spec(world: &World, spec: Value) {
@@ -77,25 +74,6 @@ fn wait_for_gateway_option(world: &World, node: &str, is_set: bool) {
     );
 }
 
-/// Waits until a condition of the OVNChassisNode, formatted as `type=status/reason: message`,
-/// contains all `fragments`.
-#[track_caller]
-fn wait_for_node_condition(world: &World, node: &str, kind: &str, fragments: &[&str]) {
-    poll_until(
-        &format!("condition {kind} with {fragments:?}"),
-        DEFAULT_TIMEOUT,
-        || {
-            let chassis_node = world.chassis_node(node).unwrap_or_default();
-            let text = kube_api::format_condition(&chassis_node, kind);
-            if fragments.iter().all(|fragment| text.contains(fragment)) {
-                Ok(())
-            } else {
-                Err(text)
-            }
-        },
-    );
-}
-
 /// Waits until `other_config` of the Southbound Chassis row contains all `entries`.
 #[track_caller]
 fn wait_for_chassis_config(world: &World, id: &str, entries: &[&str]) {
@@ -114,28 +92,10 @@ fn wait_for_chassis_config(world: &World, id: &str, entries: &[&str]) {
     );
 }
 
-fn monitor_external_ids(world: &World, node: &str) -> RowMonitor {
-    let socket = world.node(node).ovs_rundir.join("db.sock");
-    RowMonitor::start(&socket, "Open_vSwitch", "Open_vSwitch", "external_ids")
-}
-
-fn count_writes(monitor: &RowMonitor) -> usize {
-    let changes = monitor.changes();
-    changes
-        .iter()
-        .filter(|change| change.action == "new")
-        .count()
-}
-
-/// The harness never restarts a process, so a running agent is still the original one.
-fn is_agent_running(world: &mut World, node: &str) -> bool {
-    world.node_mut(node).agent.as_mut().unwrap().is_running()
-}
-
 #[test]
 fn foreign_settings_are_preserved() {
     let node = "preserved-a";
-    let mut world = World::new("preserved", Topology::default().without_northd());
+    let mut world = World::with_operator("preserved", Topology::default().without_northd());
     world.create_chassis(json!({}));
     world.add_node(node, true, false);
     let arguments = [&["set", "open_vswitch", "."], &FOREIGN_SETTINGS[..]].concat();
@@ -241,62 +201,10 @@ fn writes_only_to_repair_drift() {
 }
 
 #[test]
-fn agent_survives_ovsdb_restart() {
-    let node = "db-restart-a";
-    let mut world = start_chassis("db-restart", node);
-
-    let database = &mut world.node_mut(node).database;
-    database.kill();
-    database.respawn();
-    world.label(node, &[(GATEWAY_LABEL, Some("true"))]);
-
-    world.wait_gateway(node);
-    assert!(has_gateway_option(&world, node));
-    assert!(is_agent_running(&mut world, node));
-}
-
-#[test]
-fn southbound_outage_is_only_reported() {
-    let name = "sb-outage-a";
-    let mut world = World::ready("sb-outage", Topology::default(), &[name], &[name]);
-    start_ovn_controller(&mut world, name);
-    let id = world.recorded_system_id(name);
-    poll_until_true("the chassis to register", DEFAULT_TIMEOUT, || {
-        world.central.chassis_names() == [id.as_str()]
-    });
-    let settings = world.node(name).vsctl(&["list", "open_vswitch"]);
-
-    world.central.southbound.set_proxy_mode(ProxyMode::Cut);
-    wait_for_node_condition(&world, name, "ControllerReady", &["ControllerReady=False"]);
-    world.central.southbound.set_proxy_mode(ProxyMode::Open);
-
-    assert!(is_agent_running(&mut world, name));
-    let node = world.node_mut(name);
-    assert!(node.ovn_controller.as_mut().unwrap().is_running());
-    assert_eq!(node.vsctl(&["list", "open_vswitch"]), settings);
-}
-
-#[test]
-fn restarted_agent_writes_nothing() {
-    let node = "agent-restart-a";
-    let mut world = start_gateway("agent-restart", node);
-    let monitor = monitor_external_ids(&world, node);
-
-    let agent = world.node_mut(node).agent.as_mut().unwrap();
-    agent.kill();
-    agent.respawn();
-
-    // Applying a change proves that the new agent has reconciled.
-    world.label(node, &[(GATEWAY_LABEL, None)]);
-    world.wait_evacuated(node);
-    assert_eq!(count_writes(&monitor), 1, "only the requested change");
-}
-
-#[test]
 fn agent_works_without_controller() {
     const CONFIG_HASH: &str = "0123456789abcdef";
     let node = "alone-a";
-    let mut world = World::new("agent-alone", Topology::default().without_northd());
+    let mut world = World::with_operator("agent-alone", Topology::default().without_northd());
 
     // Create the objects that the controller would.
     let chassis: OVNChassis = serde_json::from_value(world.create_chassis(json!({}))).unwrap();
@@ -346,7 +254,7 @@ fn agent_works_without_controller() {
 #[test]
 fn custom_settings_are_set_and_unset() {
     let node = "custom-a";
-    let mut world = World::ready("custom", Topology::default(), &[node], &[]);
+    let mut world = World::ready_with_operator("custom", Topology::default(), &[node], &[]);
     let id = world.recorded_system_id(node);
     start_ovn_controller(&mut world, node);
 
@@ -411,4 +319,27 @@ fn drains_without_tunnel_network() {
 
     world.wait_evacuated(node);
     assert_eq!(world.node(node).external_id(CMS_OPTIONS), "");
+}
+
+#[test]
+fn gateway_waits_for_declared_uplink() {
+    let node = "first-a";
+    let mut world = World::with_operator("first", Topology::default().without_northd());
+    let mapping = json!({"physicalNetwork": "physnet1", "bridge": "br-1", "interface": "absent0"});
+    world.create_chassis(json!({"bridgeMappings": [mapping]}));
+    world.add_node(node, true, true);
+    world.start_controller(&[], &[]);
+    world.start_agent(node);
+    wait_for_reason(&world, node, "Active", "WaitingForUplinks");
+    assert!(!has_gateway_option(&world, node));
+
+    world.stop_agent(node);
+    report(&world, node, &[]);
+    wait_for_reason(&world, node, "Active", "SettingsChanged");
+    world.node_mut(node).agent.as_mut().unwrap().respawn();
+    world.wait_gateway(node);
+
+    // The missing uplink does not block the node's own drain.
+    world.label(node, &[(GATEWAY_LABEL, None)]);
+    world.wait_evacuated(node);
 }

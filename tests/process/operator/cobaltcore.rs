@@ -1,16 +1,16 @@
 //! Running beside CobaltCore's operator, with the commands of `docs/operator/cobaltcore.md`.
 
 use serde_json::{Value, json};
-
-use crate::crd_protection::{CHASSIS_CRD, is_protected, lift_protection};
-use crate::docs_examples::{prepare_home, read_code_blocks, run_script};
-use crate::gateways::patch_spec;
 use test_support::central::Topology;
 use test_support::kube_api::{
     CONFIG_MAP, CRD, DAEMON_SET, JOB, KubeApi, OVN_CENTRAL, OVN_CHASSIS, RequestError, condition,
 };
 use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
-use test_support::{poll_until, poll_until_true};
+use test_support::{Mode, poll_until, poll_until_true};
+
+use crate::crd_protection::{CHASSIS_CRD, is_protected, lift_protection};
+use crate::docs_examples::{prepare_home, read_code_blocks, run_script};
+use crate::gateways::patch_spec;
 
 const NODE: &str = "node-a";
 const SYSTEM_ID: &str = "7d1f0c52-3b7e-4a55-9c0e-5a1d2e3f4b6c";
@@ -24,7 +24,8 @@ fn run_documented(world: &World, text: &str) {
 
 /// Returns a world and a client with a token of the operator's ServiceAccount.
 fn world_with_operator() -> (World, KubeApi) {
-    let mut world = World::with_guide_names(Topology::default().without_northd());
+    let mut world =
+        World::with_guide_names_in(Mode::Operator, Topology::default().without_northd());
     world.control_plane.discard_on_drop = true;
     prepare_home(&world);
 
@@ -119,7 +120,7 @@ fn wait_for_schema(world: &World, is_ours: bool) {
         "apiVersion": OVN_CHASSIS.api_version,
         "kind": OVN_CHASSIS.kind,
         "metadata": {"name": "probe"},
-        "spec": World::chassis_spec(&json!({})),
+        "spec": World::operator_chassis_spec(&json!({})),
     });
     poll_until_true("the schema to be served", DEFAULT_TIMEOUT, || {
         let created = world
@@ -308,7 +309,8 @@ fn unsupported_chassis_are_skipped() {
         ),
     ];
     for (name, fields) in &unsupported {
-        let object = json!({"metadata": {"name": name}, "spec": World::chassis_spec(fields)});
+        let object =
+            json!({"metadata": {"name": name}, "spec": World::operator_chassis_spec(fields)});
         world.kube.create(OVN_CHASSIS, namespace, object);
     }
     world.create_chassis(json!({}));

@@ -6,18 +6,28 @@ use test_support::timers::{Timer, UNPARK_DELAY};
 use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 use test_support::{poll_until, poll_until_true};
 
-use super::{
-    PORTS, gateway_with_ports, move_ports, priorities, replace_leader, wait_for_crash,
-    wait_lowered, wait_preferred, wait_restored,
-};
 use crate::gateways::{bind_port, has_gateway_flag, patch_spec, wait_for_message};
 use crate::history;
+use crate::make_before_break::{
+    PORTS, move_ports, priorities, replace_leader, seed_ports, wait_for_crash, wait_lowered,
+    wait_preferred, wait_restored,
+};
+
+/// Starts a gateway with the ports of [`seed_ports`].
+fn gateway_with_ports(test: &str, node: &str) -> (World, String) {
+    let topology = Topology::default().without_northd();
+    let world = World::ready_with_operator(test, topology, &[node], &[node]);
+    let id = world.recorded_system_id(node);
+    seed_ports(&world, &id);
+    (world, id)
+}
 
 #[test]
 fn successor_in_rollout_is_avoided() {
     let nodes = ["busy-a", "busy-b"];
     let [draining, updating] = nodes;
-    let mut world = World::ready("busy", Topology::default().without_northd(), &nodes, &nodes);
+    let mut world =
+        World::ready_with_operator("busy", Topology::default().without_northd(), &nodes, &nodes);
     let [a, b] = nodes.map(|node| world.recorded_system_id(node));
     world.central.seed_chassis(&[&a, &b, "other"]);
     world.seed_gateway_ports("lr0", 1, &[(&a, 9), (&b, 3)]);

@@ -1,22 +1,26 @@
 //! Pods are replaced on one node at a time. The current update is stored in the OVNChassisNode, so
 //! it survives a change of leader.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-
-use crate::gateways::{bind_port, patch_spec};
-use crate::make_before_break::{replace_leader, wait_for_crash};
+use test_support::binaries::ovn_chassis;
 use test_support::central::Topology;
+use test_support::daemon::DaemonCommand;
 use test_support::kube_api::{DAEMON_SET, OVN_CHASSIS_NODE, POD};
-use test_support::kubelet::PodReplacement;
+use test_support::operator::PodReplacement;
 use test_support::proxy::ProxyMode;
 use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
-use test_support::{poll_until, poll_until_true};
+use test_support::{poll_until, poll_until_true, repository_root};
+
+use crate::controller_crashes::collect_fail_points;
+use crate::gateways::{bind_port, patch_spec};
+use crate::make_before_break::{replace_leader, wait_for_crash};
 
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The fail points between the writes to a node's pods, in the order in which they are reached.
-pub const FAIL_POINTS: [&str; 3] = ["replacement-created", "pod-deleted", "replacement-released"];
+const FAIL_POINTS: [&str; 3] = ["replacement-created", "pod-deleted", "replacement-released"];
 
 fn pod(world: &World, name: &str) -> Value {
     world.kube.get(POD, &world.namespace, name).unwrap()
@@ -53,7 +57,7 @@ pub fn wait_for_top_priority(world: &World, port: &str, chassis: &str) {
 #[test]
 fn restart_replaces_the_pods_before_the_template() {
     let node = "restart-a";
-    let mut world = World::ready(
+    let mut world = World::ready_with_operator(
         "restart",
         Topology::default().without_northd(),
         &[node],
@@ -99,7 +103,7 @@ fn update_survives_a_crash_after_each_write() {
     let node = "crash-a";
     let waiting = "crash-b";
     let topology = Topology::default().without_northd();
-    let mut world = World::ready("pod-crash", topology, &[node, waiting], &[]);
+    let mut world = World::ready_with_operator("pod-crash", topology, &[node, waiting], &[]);
     let [created, deleted, released] = FAIL_POINTS;
 
     replace_leader(&mut world, Some(created));
@@ -130,7 +134,7 @@ fn update_survives_a_crash_after_each_write() {
 #[test]
 fn userspace_datapath_starts_once_the_old_pod_is_gone() {
     let node = "netdev-a";
-    let mut world = World::new("netdev", Topology::default().without_northd());
+    let mut world = World::with_operator("netdev", Topology::default().without_northd());
     world.create_chassis(json!({"datapathType": "netdev"}));
     world.add_node(node, true, false);
     world.start_controller(&[], &[]);
@@ -163,7 +167,7 @@ fn userspace_datapath_starts_once_the_old_pod_is_gone() {
 #[test]
 fn pod_that_cannot_be_scheduled_is_replaced() {
     let node = "small-a";
-    let mut world = World::new("small", Topology::default().without_northd());
+    let mut world = World::with_operator("small", Topology::default().without_northd());
     world.create_chassis(json!({}));
     world.create_node_object(node, true, false);
     world.start_controller(&[], &[]);
@@ -180,7 +184,8 @@ fn pod_that_cannot_be_scheduled_is_replaced() {
 #[test]
 fn replacement_with_the_node_lock_need_not_be_ready() {
     let node = "claim-a";
-    let mut world = World::ready("claim", Topology::default().without_northd(), &[node], &[]);
+    let mut world =
+        World::ready_with_operator("claim", Topology::default().without_northd(), &[node], &[]);
     let old = world.add_outdated_pod(node, "ovn-controller");
     let new = world.wait_for_replacement(node, "ovn-controller");
     world.fake_healthy_agent(node, &new);
@@ -190,7 +195,7 @@ fn replacement_with_the_node_lock_need_not_be_ready() {
 #[test]
 fn leaving_node_loses_its_replacement_pod() {
     let node = "leaving-a";
-    let mut world = World::ready(
+    let mut world = World::ready_with_operator(
         "leaving",
         Topology::default().without_northd(),
         &[node],
@@ -209,7 +214,7 @@ fn leaving_node_loses_its_replacement_pod() {
 fn failed_drain_blocks_no_other_node() {
     let gateway = "stuck-gateway";
     let compute = "stuck-compute";
-    let mut world = World::new("stuck", Topology::default().without_northd());
+    let mut world = World::with_operator("stuck", Topology::default().without_northd());
     world.create_chassis(json!({}));
     world.add_node(gateway, true, true);
     world.add_node(compute, true, false);
@@ -238,7 +243,8 @@ fn failed_drain_blocks_no_other_node() {
 #[test]
 fn missing_flows_do_not_block_ovn_controller() {
     let node = "flows-a";
-    let mut world = World::ready("flows", Topology::default().without_northd(), &[node], &[]);
+    let mut world =
+        World::ready_with_operator("flows", Topology::default().without_northd(), &[node], &[]);
     let old = world.add_outdated_pod(node, "ovs");
     let controller = world.stage(node, "ovn-controller");
     let new = world.start_replacement(node, "ovs");
@@ -276,7 +282,8 @@ fn waits_for_stalled_southbound() {
 /// Without the Southbound database, ovn-controller computes no flows for either new daemon.
 fn assert_waits_for_southbound(test: &str, component: &str, outage: ProxyMode) {
     let node = "deferred-a";
-    let mut world = World::ready(test, Topology::default().without_northd(), &[node], &[]);
+    let mut world =
+        World::ready_with_operator(test, Topology::default().without_northd(), &[node], &[]);
 
     world.central.southbound.set_proxy_mode(outage);
     let replacement = world.stage(node, component);
@@ -295,7 +302,7 @@ fn assert_waits_for_southbound(test: &str, component: &str, outage: ProxyMode) {
 #[test]
 fn gateway_with_a_blocked_drain_is_updated() {
     let node = "lastgw-a";
-    let mut world = World::new("lastgw", Topology::default().without_northd());
+    let mut world = World::with_operator("lastgw", Topology::default().without_northd());
     world.create_chassis(json!({"drain": {"lastGateway": "Block"}}));
     world.add_node(node, true, true);
     world.start_controller(&[], &[]);
@@ -331,7 +338,7 @@ fn gateway_with_a_blocked_drain_is_updated() {
 #[test]
 fn mutual_drains_do_not_deadlock() {
     let nodes = ["mutual-a", "mutual-b"];
-    let mut world = World::ready(
+    let mut world = World::ready_with_operator(
         "mutual",
         Topology::default().without_northd(),
         &nodes,
@@ -364,4 +371,46 @@ fn mutual_drains_do_not_deadlock() {
     for node in nodes {
         world.wait_evacuated(node);
     }
+}
+
+#[test]
+fn watch_shows_the_end_of_a_rollout() {
+    let node = "watched-a";
+    let mut world =
+        World::ready_with_operator("watch", Topology::default().without_northd(), &[node], &[]);
+    let replacement = world.stage(node, "ovs");
+    world.wait_condition("RolloutReady", "True", "RolloutProgressing");
+
+    let watch = DaemonCommand::new("watch", ovn_chassis(), &world.node(node).dir)
+        .args(["status", "--watch", "-n", &world.namespace])
+        .path_env("KUBECONFIG", &world.control_plane.admin_kubeconfig)
+        .start();
+    let wait_for = |line| poll_until_true(line, DEFAULT_TIMEOUT, || watch.log().contains(line));
+    wait_for("RolloutProgressing");
+
+    world.finish_replacement(node, &replacement);
+    wait_for("RolloutComplete");
+}
+
+#[test]
+fn node_joins_after_a_crash_between_two_objects() {
+    const FAIL_POINT: &str = "object-applied";
+    let node = "apply-a";
+    let mut world = World::with_operator("apply", Topology::default().without_northd());
+    world.create_chassis(json!({}));
+    world.add_node(node, true, true);
+    world.start_controller(&[], &[("OVN_CHASSIS_FAIL_POINT", FAIL_POINT)]);
+    wait_for_crash(&mut world);
+
+    replace_leader(&mut world, None);
+    world.start_agent(node);
+    world.wait_gateway(node);
+
+    let mut untested = BTreeSet::new();
+    collect_fail_points(
+        &repository_root().join("crates/operator/src"),
+        &mut untested,
+    );
+    untested.retain(|name| name != FAIL_POINT && !FAIL_POINTS.contains(&name.as_str()));
+    assert!(untested.is_empty(), "no test crashes at {untested:?}");
 }

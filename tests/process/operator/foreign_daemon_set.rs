@@ -1,4 +1,5 @@
 //! A DaemonSet of another operator that has one of our names is reported and left untouched.
+
 use serde_json::{Value, json};
 use test_support::central::Topology;
 use test_support::kube_api::DAEMON_SET;
@@ -41,7 +42,7 @@ fn create_foreign_daemon_set(world: &World, name: &str, chassis: &Value) -> Valu
 #[test]
 fn is_reported_until_deleted() {
     let node = "name-taken-a";
-    let mut world = World::new("name-taken", Topology::default().without_northd());
+    let mut world = World::with_operator("name-taken", Topology::default().without_northd());
     let chassis = world.create_chassis(json!({}));
     let name = format!("{}-ovs", world.chassis);
     let foreign = create_foreign_daemon_set(&world, &name, &chassis);

@@ -1,7 +1,8 @@
 //! Nodes that already had OVS settings when they were labeled, and the choice of tunnel address.
+
 use serde_json::{Value, json};
 use test_support::central::Topology;
-use test_support::kube_api::{self, NODE, OVN_CHASSIS_NODE};
+use test_support::kube_api::{self, NODE};
 use test_support::poll_until;
 use test_support::world::{DEFAULT_TIMEOUT, World};
 
@@ -11,7 +12,7 @@ const OVERWRITE_ANNOTATION: &str = "ovn.openstack.c5c3.io/overwrite-settings";
 
 /// Starts a world with one node whose Open_vSwitch table already has `external_ids`.
 fn world_with_existing_host(test: &str, node: &str, external_ids: &[&str], spec: Value) -> World {
-    let mut world = World::new(test, Topology::default().without_northd());
+    let mut world = World::with_operator(test, Topology::default().without_northd());
     world.create_chassis(spec);
     world.add_node(node, true, false);
     for pair in external_ids {
@@ -168,50 +169,4 @@ fn encap_cidrs_select_address() {
         &["Applied=False", "198.51.100.0/24", "127.0.0.1"],
     );
     assert_eq!(world.node(node).external_id("ovn-encap-ip"), "127.0.0.1");
-}
-
-fn condition(type_: &str, reason: &str, message: &str) -> Value {
-    json!({
-        "type": type_,
-        "status": "True",
-        "reason": reason,
-        "message": message,
-        "lastTransitionTime": "2026-01-01T00:00:00Z",
-    })
-}
-
-#[test]
-fn oversized_status_is_rejected() {
-    let node = "oversized-a";
-    let world = World::ready(
-        "oversized",
-        Topology::default().without_northd(),
-        &[node],
-        &[],
-    );
-    let long = "x".repeat(400_000);
-    let many: Vec<_> = (0..5000)
-        .map(|index| condition(&format!("T{index}"), "R", ""))
-        .collect();
-
-    for status in [
-        json!({"observed": {"systemID": long}}),
-        json!({"observed": {"hostname": long}}),
-        json!({"observed": {"cmsOptions": long}}),
-        json!({"observed": {"bridgeMappings": long}}),
-        json!({"versions": {"ovs": long}}),
-        json!({"appliedHash": long}),
-        json!({"reportedBy": long}),
-        json!({"conditions": [condition("Applied", "Applied", &long)]}),
-        json!({"conditions": [condition("Applied", &long, "")]}),
-        json!({"conditions": many}),
-    ] {
-        let patch = json!({"status": status});
-        let result =
-            world
-                .kube
-                .try_merge(OVN_CHASSIS_NODE, &world.namespace, node, "status", &patch);
-        let error = result.expect_err("the API server accepted an oversized status");
-        assert_eq!(error.code, 422, "{:.300}", error.message);
-    }
 }

@@ -1,11 +1,12 @@
 //! Hostnames, CMS options, pod options, and the example manifests.
+
 use serde_json::{Value, json};
 use test_support::central::Topology;
 use test_support::kube_api::{DAEMON_SET, NODE, OVN_CHASSIS};
 use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 use test_support::{poll_until, repository_root};
 
-use crate::existing_hosts::wait_external_id;
+use super::existing_hosts::wait_external_id;
 use crate::gateways::patch_spec;
 
 /// Sets or removes the hostname annotation of a Node.
@@ -33,7 +34,7 @@ fn pod_template(world: &World, component: &str) -> Value {
 #[test]
 fn hostname_follows_configuration() {
     let node = "hostname-a.internal";
-    let mut world = World::new("hostname", Topology::default().without_northd());
+    let mut world = World::with_operator("hostname", Topology::default().without_northd());
     world.create_chassis(json!({}));
     world.add_node(node, true, false);
     world.central.seed_chassis(&["old-id"]);
@@ -77,7 +78,8 @@ fn hostname_follows_configuration() {
 fn cms_options_are_added_and_removed() {
     const KEY: &str = "ovn-cms-options";
     let node = "cms-a";
-    let world = World::ready("cms", Topology::default().without_northd(), &[node], &[]);
+    let world =
+        World::ready_with_operator("cms", Topology::default().without_northd(), &[node], &[]);
     world.node(node).vsctl(&[
         "set",
         "open_vswitch",
@@ -107,7 +109,7 @@ fn cms_options_are_added_and_removed() {
 
 #[test]
 fn pod_options_reach_their_daemon_set() {
-    let mut world = World::new("pod-options", Topology::default().without_northd());
+    let mut world = World::with_operator("pod-options", Topology::default().without_northd());
     world.create_chassis(json!({
         "seLinuxType": "spc_t",
         "ovs": {"podAnnotations": {"example.org/note": "a b"}, "logLevel": "warn"},
@@ -185,9 +187,10 @@ fn invalid_options() -> Vec<(Value, &'static str)> {
 
 #[test]
 fn invalid_options_are_rejected() {
-    let world = World::new("invalid-options", Topology::default().without_northd());
+    let world = World::with_operator("invalid-options", Topology::default().without_northd());
     for (changes, message) in invalid_options() {
-        let chassis = json!({"metadata": {"name": "bad"}, "spec": World::chassis_spec(&changes)});
+        let chassis =
+            json!({"metadata": {"name": "bad"}, "spec": World::operator_chassis_spec(&changes)});
         let result = world
             .kube
             .try_create(OVN_CHASSIS, &world.namespace, chassis);
@@ -198,7 +201,7 @@ fn invalid_options_are_rejected() {
 
 #[test]
 fn examples_pass_strict_validation() {
-    let world = World::new("examples", Topology::default().without_northd());
+    let world = World::with_operator("examples", Topology::default().without_northd());
     let collection = OVN_CHASSIS.path(&world.namespace, "");
     let url = format!("{collection}?dryRun=All&fieldValidation=Strict");
     let directory = repository_root().join("manifests/examples");

@@ -1,7 +1,6 @@
 //! An OVNCentral with CobaltCore's defaults: internal IP addresses and DNS-only certificates.
 
 use serde_json::{Value, json};
-
 use test_support::central::Topology;
 use test_support::kube_api::{DAEMON_SET, OVN_CENTRAL, OVN_CHASSIS};
 use test_support::poll_until;
@@ -31,7 +30,7 @@ fn wait_for_daemon_image(world: &World, expected: &str) {
 #[test]
 fn nodes_use_published_addresses_and_image() {
     const NODE: &str = "published-a";
-    let mut world = World::ready(
+    let mut world = World::ready_with_operator(
         "published",
         Topology::default().without_northd(),
         &[NODE],
@@ -87,30 +86,4 @@ fn nodes_use_published_addresses_and_image() {
         .kube
         .merge(OVN_CHASSIS, &world.namespace, &world.chassis, patch);
     world.node(NODE).wait_external_id("ovn-remote", listener);
-}
-
-#[test]
-fn rejects_certificate_of_another_service() {
-    let mut world = World::new(
-        "impostor",
-        Topology::default().with_relay().without_northd(),
-    );
-    // The relay serves the same database, with a certificate from the same CA.
-    let relay_port = world.central.relay.as_ref().unwrap().proxy.port;
-    let relay = format!("ssl:127.0.0.1:{relay_port}");
-    publish_status(&world, json!({"southbound": {"internalDbAddress": relay}}));
-    world.create_chassis(json!({}));
-    world.start_controller(&[], &[]);
-
-    let expected = format!("central-sb.{}.svc.cluster.local", world.namespace);
-    world.wait_condition_message(
-        "CentralReady",
-        "False",
-        "DatabaseNotReachable",
-        &["is not valid for", &expected],
-    );
-
-    world.write_central_status(true);
-    world.wait_connected("OVN_Southbound", 0);
-    world.wait_condition("CentralReady", "True", "CentralResolved");
 }
