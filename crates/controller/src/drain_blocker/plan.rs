@@ -1,5 +1,7 @@
 //! Decides which nodes have a drain blocker. Pure.
 
+use std::collections::BTreeSet;
+
 use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::{LastGateway, MoveState, NodePhase};
 use ovn_chassis_ovn::indexed::NotSynced;
@@ -50,10 +52,21 @@ fn may_need_to_wait(
     gateway: &AssessedNode,
     id: &SystemId,
 ) -> Result<bool, NotSynced> {
-    cloud.northbound(|index| match gateway.chassis.last_gateway() {
-        LastGateway::Proceed => index.has_peer(id),
-        LastGateway::Block => index.count(id) > 0,
-    })
+    match gateway.chassis.last_gateway() {
+        LastGateway::Proceed => Ok(!find_other_gateways(cloud, id)?.is_empty()),
+        LastGateway::Block => cloud.northbound(|index| index.count(id) > 0),
+    }
+}
+
+/// Returns the other candidates for the ports of a chassis, except those that no longer exist: they
+/// have neither an OVNChassisNode nor a `Chassis` row. One of our nodes counts while it is down.
+fn find_other_gateways(cloud: &impl Cloud, id: &SystemId) -> Result<BTreeSet<SystemId>, NotSynced> {
+    let mut peers = cloud.northbound(|index| index.peers_of(id))?;
+    peers.retain(|peer| {
+        let is_registered = || cloud.southbound(|index| index.registered(peer).is_some());
+        cloud.node(peer).is_some() || is_registered().unwrap_or(true)
+    });
+    Ok(peers)
 }
 
 /// Whether the move has ended, including its connection transfers, and has left behind only the
@@ -69,8 +82,8 @@ fn have_ports_left(
     }
 
     // Another gateway may have sent ports here just before the cordon.
-    let peers = cloud.northbound(|index| index.peers_of(id))?;
-    let mut peers = peers.iter().filter_map(|peer| cloud.node(peer));
+    let others = find_other_gateways(cloud, id)?;
+    let mut peers = others.iter().filter_map(|peer| cloud.node(peer));
     if peers
         .any(|peer| peer.chassis_node.lifecycle().placement.port_move == Some(MoveState::Running))
     {
@@ -91,7 +104,7 @@ fn have_ports_left(
         !ports.iter().any(|port| {
             let rows = index.effective_rows(port);
             let is_candidate = rows.iter().any(|row| row.chassis == *id);
-            let has_other_gateway = rows.iter().any(|row| row.chassis != *id);
+            let has_other_gateway = rows.iter().any(|row| others.contains(&row.chassis));
             is_candidate && (has_other_gateway || waits_as_last_gateway)
         })
     })

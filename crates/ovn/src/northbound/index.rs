@@ -207,13 +207,6 @@ impl GatewayIndex {
         peers
     }
 
-    /// Whether [`Self::peers_of`] would return any. This stops at the first one.
-    pub fn has_peer(&self, chassis: &SystemId) -> bool {
-        let rows = linked(&self.rows_by_chassis, chassis);
-        rows.flat_map(|row| self.related_chassis(row))
-            .any(|other| other != *chassis)
-    }
-
     /// Whether the row still exists as it was observed.
     pub fn is_unchanged(&self, candidate: &Candidate) -> bool {
         self.rows.get(&candidate.row) == Some(candidate)
