@@ -1,4 +1,4 @@
-//! The context shared by both reconcilers: caches, the API client and in-memory state.
+//! The context shared by the reconcilers: caches, the API client and in-memory state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -8,7 +8,9 @@ use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod};
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
+use ovn_chassis_api::conditions::Explanation;
 use ovn_chassis_api::ids::SystemId;
+use ovn_chassis_api::reason::Reason;
 use ovn_chassis_api::{OVNCentral, OVNChassis, OVNChassisNode, TransferProblem, TransferSummary};
 use ovn_chassis_ovsdb::{ClientError, TlsMaterial};
 use ovn_chassis_runtime::k8s::cache::UnreadableObject;
@@ -47,10 +49,32 @@ pub struct Context {
     pub centrals: Cache<OVNCentral>,
     pub chassis_reconciler: Arc<Reconciler>,
     pub node_reconciler: Arc<Reconciler>,
+    pub reporter: Arc<Reconciler>,
+    /// What the reporter could not write in its last attempt, by OVNChassisNode.
+    pub rejections: Mutex<BTreeMap<ObjectKey, Rejections>>,
     pub database_listener: Listener,
     /// Held while assigning a system-id, because two nodes may report the same one.
     pub id_lock: tokio::sync::Mutex<()>,
     pub shared_states: Mutex<BTreeMap<ObjectKey, Arc<SharedState>>>,
+}
+
+/// The writes for one node that the API server has rejected, or has not answered.
+#[derive(Clone, Default, PartialEq)]
+pub struct Rejections {
+    pub jobs: Option<Rejection>,
+    pub node: Option<Rejection>,
+}
+
+impl Rejections {
+    pub fn iter(&self) -> impl Iterator<Item = &Rejection> {
+        self.jobs.iter().chain(&self.node)
+    }
+}
+
+#[derive(Clone, PartialEq)]
+pub struct Rejection {
+    pub explanation: Explanation<Reason>,
+    pub is_namespace_terminating: bool,
 }
 
 /// A part of the cluster that is watched for as long as it is in use.
@@ -234,6 +258,16 @@ impl Context {
         }
         let what = format!("get OVNChassis {key}");
         Err(KubeError::Conflict { what })
+    }
+
+    /// Returns what the reporter could not write for a node.
+    pub fn rejections_of(&self, chassis_node: &OVNChassisNode) -> Rejections {
+        let key = ObjectKey::from_object(chassis_node);
+        self.rejections
+            .lock()
+            .get(&key)
+            .cloned()
+            .unwrap_or_default()
     }
 
     /// Returns the database connections of an OVNChassis.

@@ -11,7 +11,7 @@
 //! To follow a drain, start with [`lifecycle`]. The controller does not run the daemons: that is up to
 //! a [`provisioner`].
 //!
-//! This file starts the two reconcilers. [`watches`] fills their caches, and [`triggers`] decides
+//! This file starts the reconcilers. [`watches`] fills their caches, and [`triggers`] decides
 //! which changes enqueue them. See `docs/architecture.md` for the other modules.
 
 // Bad input must never cause a panic.
@@ -71,6 +71,9 @@ use triggers::cache;
 /// Reconciles mostly wait for I/O, so these limits exceed the number of CPUs.
 const MAX_CONCURRENT_NODES: u16 = 64;
 const MAX_CONCURRENT_CHASSIS: u16 = 8;
+/// Each sends up to three requests at a time. If they hang, some of the API client's 16 concurrent
+/// requests must remain for the other reconcilers.
+const MAX_CONCURRENT_REPORTS: u16 = 4;
 /// How long the tasks have to stop.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -210,7 +213,14 @@ async fn reconcile_as_leader(ctx: Arc<Context>, provisioners: Arc<Provisioners>)
             node::reconcile(ctx, provisioners, object, state).boxed()
         },
     );
+    let reporter = ctx.reporter.run(
+        ctx.clone(),
+        &ctx.chassis_nodes,
+        MAX_CONCURRENT_REPORTS,
+        |ctx, object, ()| lifecycle::reporter::reconcile(ctx, object).boxed(),
+    );
     tokio::select! {
+        () = reporter => {}
         () = chassis_reconciler => {}
         () = node_reconciler => {}
     }
@@ -246,6 +256,8 @@ fn build_context(
         synced_scopes: Default::default(),
         chassis_reconciler: Default::default(),
         node_reconciler: Default::default(),
+        reporter: Default::default(),
+        rejections: Default::default(),
         id_lock: Default::default(),
         shared_states: Default::default(),
     }

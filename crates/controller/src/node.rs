@@ -12,7 +12,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 use kube::runtime::controller::Action;
 use ovn_chassis_api::names::{OVERWRITE_ANNOTATION, UPLINKS_ANNOTATION};
-use ovn_chassis_api::{Lifecycle, NodePhase, OVNChassis, OVNChassisNode};
+use ovn_chassis_api::{Lifecycle, NodePhase, OVNChassisNode};
 use ovn_chassis_ovn::OvnError;
 use ovn_chassis_runtime::k8s::events::reference;
 use ovn_chassis_runtime::k8s::nodes::{internal_ip, is_annotated};
@@ -31,7 +31,7 @@ use crate::lifecycle::observation::ObservedNode;
 use crate::lifecycle::phase::Next;
 use crate::lifecycle::state::NodeState;
 use crate::lifecycle::transactions::TRANSACTION_RETRY_DELAY;
-use crate::lifecycle::{job_sync, jobs, objects, orphan, phase, report, transactions};
+use crate::lifecycle::{jobs, messages, objects, orphan, phase, report, transactions};
 use crate::provisioner::Provisioner;
 use crate::provisioners::Provisioners;
 use crate::resources::node::with_settings;
@@ -96,7 +96,7 @@ async fn reconcile_once(
     chassis_node: Arc<OVNChassisNode>,
     state: &mut NodeState,
 ) -> Result<Outcome> {
-    let Some(chassis) = find_owner(ctx, &chassis_node) else {
+    let Some(chassis) = orphan::find_owner(ctx, &chassis_node) else {
         return orphan::clean_up(ctx, &chassis_node, state)
             .await
             .map(Outcome::Done);
@@ -105,9 +105,7 @@ async fn reconcile_once(
     let Ok(provisioner) = provisioners.select(&chassis) else {
         return Ok(Outcome::Done(Action::await_change()));
     };
-    let is_cascade_orphan =
-        chassis.has_orphan_finalizer() || (chassis.is_deleted() && !chassis_node.has_owner());
-    if chassis.orphans_nodes() || is_cascade_orphan {
+    if orphan::is_orphaned(ctx, &chassis, &chassis_node) {
         return orphan::clean_up(ctx, &chassis_node, state)
             .await
             .map(Outcome::Done);
@@ -144,25 +142,10 @@ async fn reconcile_once(
     if let Err(error) = &result
         && error.needs_administrator()
     {
-        // Jobs cannot be created in a terminating namespace, so no drain can run in it.
-        let is_terminating = matches!(error, KubeError::NamespaceTerminating { .. });
-        if is_terminating && iteration.observed.chassis.is_deleted() {
-            return orphan::clean_up(ctx, &iteration.observed.chassis_node, iteration.state)
-                .await
-                .map(Outcome::Done);
-        }
-        iteration.update_status(Some(error)).await?;
+        iteration.observed.rejection = Some(messages::explain_rejection(error));
+        iteration.update_status().await?;
     }
     result
-}
-
-/// Returns the OVNChassis of a node. One that was recreated under the same name does not count.
-fn find_owner(ctx: &Context, chassis_node: &OVNChassisNode) -> Option<Arc<OVNChassis>> {
-    let chassis = ctx.chassis.get(&chassis_node.owner())?;
-    match chassis_node.owner_references().first() {
-        Some(owner) if chassis.metadata.uid.as_ref() != Some(&owner.uid) => None,
-        _ => Some(chassis),
-    }
 }
 
 /// One iteration of [`reconcile`]. Methods that return a `bool` report whether they wrote anything.
@@ -174,7 +157,7 @@ struct Iteration<'a> {
 }
 
 impl Iteration<'_> {
-    /// Brings the spec and the related objects in line with the phase, then takes the step that
+    /// Brings the spec in line with the phase, then takes the step that
     /// [`phase::next`] chooses. `id_guard` is held until the system-id is written.
     async fn run(&mut self, id_guard: Option<MutexGuard<'_, ()>>) -> Result<Outcome> {
         let ctx = self.ctx;
@@ -183,18 +166,21 @@ impl Iteration<'_> {
         }
         drop(id_guard);
 
-        if objects::sync_node_metadata(ctx, &self.observed).await?
-            || self.clear_failure().await?
+        if self.observed.needs_reporter {
+            let key = ObjectKey::from_object(&*self.observed.chassis_node);
+            ctx.reporter.enqueue([key]);
+        }
+        if self.clear_failure().await?
             || (!self.starts_failover() && self.sync_placement().await?)
             || self.sync_provisioner().await?
-            || job_sync::sync(ctx, &self.observed).await?
         {
             return Ok(Outcome::Changed);
         }
         transactions::sync_hostname(ctx, &mut self.observed, self.state).await?;
 
         let phase = self.observed.phase;
-        if phase == NodePhase::Gone && self.observed.facts.is_status_current {
+        let facts = &self.observed.facts;
+        if phase == NodePhase::Gone && facts.is_status_current && !facts.awaits_reporter {
             delete_chassis_node(ctx, &self.observed.chassis_node).await?;
             return Ok(Outcome::Done(Action::await_change()));
         }
@@ -221,7 +207,7 @@ impl Iteration<'_> {
                 return Ok(Outcome::Changed);
             }
             Next::Wait(_) if is_stopped => {
-                self.update_status(None).await?;
+                self.update_status().await?;
                 return Ok(Outcome::Done(self.observed.action()));
             }
             Next::Enter(next) => {
@@ -495,7 +481,7 @@ impl Iteration<'_> {
                 .observed
                 .is_due_or_requeue(phase_age, STATUS_MESSAGE_DELAY)
         {
-            self.update_status(None).await?;
+            self.update_status().await?;
         }
         Ok(Outcome::Done(self.observed.action()))
     }
@@ -509,10 +495,9 @@ impl Iteration<'_> {
         self.ctx.settings.job_deadline().saturating_sub(elapsed)
     }
 
-    /// Writes what the node is waiting for to `status.lifecycle`. `rejection` is the error of a
-    /// request that the API server rejected.
-    async fn update_status(&mut self, rejection: Option<&KubeError>) -> Result<()> {
-        let mut lifecycle = report::waiting(&self.observed, self.state, rejection);
+    /// Writes what the node is waiting for to `status.lifecycle`.
+    async fn update_status(&mut self) -> Result<()> {
+        let mut lifecycle = report::waiting(&self.observed, self.state);
         let chassis_node = &self.observed.chassis_node;
         if chassis_node.may_host_ports() || chassis_node.has_gateway_flag() {
             self.refresh_gateway_ports(&mut lifecycle);

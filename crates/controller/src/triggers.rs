@@ -148,6 +148,7 @@ pub fn chassis_node_changed(
         // Another OVNChassis may be waiting for this node.
         enqueue_all_chassis(ctx);
         ctx.forget_deleted();
+        ctx.rejections.lock().remove(&ObjectKey::from_object(node));
     }
     ctx.node_reconciler.enqueue([ObjectKey::from_object(node)]);
     if !matches!(versions, [Some(old), Some(new)] if is_equivalent_successor(old, new)) {

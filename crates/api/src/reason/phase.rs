@@ -63,7 +63,7 @@ pub enum Reason {
     DeletingRows,
     /// The node's maintenance Job failed.
     JobFailed,
-    /// The API server denied a request of the controller.
+    /// The API server denied a request of the controller, or did not answer it.
     PermissionDenied,
 }
 

@@ -89,7 +89,7 @@ fn advise(node: &AssessedNode, current: &Input<'_>) -> Advice {
                 advice => advice,
             }
         }
-        (NodePhase::ClearingFlag, _) if leaves => Advice::Wait,
+        (NodePhase::ClearingFlag, _) if leaves && chassis_node.has_gateway_flag() => Advice::Wait,
         _ => Advice::Stop(None),
     }
 }

@@ -2,74 +2,72 @@
 
 use futures::future::join_all;
 use k8s_openapi::api::batch::v1::Job;
-use ovn_chassis_api::DrainFailure;
+use ovn_chassis_api::ids::NodeName;
 use ovn_chassis_api::names::JobKind;
+use ovn_chassis_api::{DrainFailure, OVNChassis, OVNChassisNode};
 use ovn_chassis_runtime::k8s::events::{reference, warning};
 use ovn_chassis_runtime::k8s::jobs::{completed_patch, failed_patch, started_patch};
-use ovn_chassis_runtime::k8s::{KubeError, ObjectKey, Result};
+use ovn_chassis_runtime::k8s::{KubeError, ObjectKey, Result, call};
 use ovn_chassis_runtime::ops::fail_point;
 use serde_json::json;
 
 use super::jobs::{self, Step};
-use super::observation::ObservedNode;
+use super::observation::find_jobs;
 use super::report;
 use crate::context::Context;
 use crate::resources::jobs::{failure_log_pod, job};
 
-/// Brings the Jobs of a node in line with its phase. Returns whether anything had to change.
-pub async fn sync(ctx: &Context, observed: &ObservedNode) -> Result<bool> {
-    let entry = observed.chassis.node_record(observed.name.as_str());
-    let changes = jobs::plan(&observed.chassis_node, entry, &observed.jobs);
+/// Takes one step for each Job of a node that is not in line with its phase.
+pub async fn sync(
+    ctx: &Context,
+    chassis: &OVNChassis,
+    chassis_node: &OVNChassisNode,
+) -> Result<()> {
+    let name = NodeName::new(&chassis_node.spec.node_name);
+    let existing = find_jobs(ctx, chassis_node);
+    let steps = jobs::plan(chassis_node, chassis.node_record(name.as_str()), &existing);
 
+    let requests = steps
+        .iter()
+        .map(async |(kind, step)| match existing.get(kind) {
+            Some(job) => apply(ctx, chassis, &name, job, step).await,
+            None => create(ctx, chassis, &name, *kind).await,
+        });
     // The first error in plan order wins, so that every reconcile reports the same one.
-    let requests = changes
-        .iter()
-        .map(|(kind, change)| apply(ctx, observed, *kind, change));
-    for result in join_all(requests).await {
-        result?;
-    }
-
-    if changes
-        .iter()
-        .any(|(_, change)| matches!(change, Step::Complete(_)))
-    {
-        fail_point("job-complete");
-    }
-    Ok(!changes.is_empty())
+    join_all(requests).await.into_iter().collect()
 }
 
-async fn apply(ctx: &Context, observed: &ObservedNode, kind: JobKind, change: &Step) -> Result<()> {
-    let Some(job) = observed.jobs.get(&kind) else {
-        return create(ctx, observed, kind).await;
-    };
-
-    let patch = match change {
+async fn apply(
+    ctx: &Context,
+    chassis: &OVNChassis,
+    name: &NodeName,
+    job: &Job,
+    step: &Step,
+) -> Result<()> {
+    let patch = match step {
         Step::Create => return Ok(()),
         Step::Delete => return ctx.api.delete(&ctx.jobs, job).await,
-        Step::Start => started_patch(observed.now),
-        Step::Complete(message) => completed_patch(job, observed.now, message),
-        Step::Fail(failure) => return fail(ctx, observed, job, failure).await,
+        Step::Start => started_patch(call::now()),
+        Step::Complete(message) => completed_patch(job, call::now(), message),
+        Step::Fail(failure) => return fail(ctx, chassis, name, job, failure).await,
     };
-    ctx.api.patch(&ctx.jobs, job, patch).await
+    ctx.api.patch(&ctx.jobs, job, patch).await?;
+    fail_point("job-updated");
+    Ok(())
 }
 
-async fn create(ctx: &Context, observed: &ObservedNode, kind: JobKind) -> Result<()> {
+async fn create(ctx: &Context, chassis: &OVNChassis, name: &NodeName, kind: JobKind) -> Result<()> {
     let deadline_seconds = ctx.settings.job_deadline_seconds;
-    let job = job(
-        &observed.chassis,
-        &ctx.image,
-        deadline_seconds,
-        kind,
-        &observed.name,
-    );
+    let job = job(chassis, &ctx.image, deadline_seconds, kind, name);
 
     let created = match ctx.api.create(&job).await {
         Err(error @ KubeError::AlreadyExists { .. }) => {
             match ctx.api.get::<Job>(&ObjectKey::from_object(&job)).await? {
                 // This controller created it, but it is not in the cache yet.
                 Some(existing) if jobs::node_name(&existing).is_some() => existing,
-                Some(existing) if jobs::is_leftover(&existing, &observed.chassis) => {
-                    return ctx.api.delete(&ctx.jobs, &existing).await;
+                Some(existing) if jobs::is_leftover(&existing, chassis) => {
+                    ctx.api.delete(&ctx.jobs, &existing).await?;
+                    ctx.api.create(&job).await?
                 }
                 _ => return Err(error),
             }
@@ -86,7 +84,8 @@ async fn create(ctx: &Context, observed: &ObservedNode, kind: JobKind) -> Result
 /// cause next.
 async fn fail(
     ctx: &Context,
-    observed: &ObservedNode,
+    chassis: &OVNChassis,
+    name: &NodeName,
     job: &Job,
     failure: &DrainFailure,
 ) -> Result<()> {
@@ -110,13 +109,11 @@ async fn fail(
         Err(error) => return Err(error),
     }
 
-    let note = report::format_job_failure(failure, &observed.name);
+    let note = report::format_job_failure(failure, name);
     tracing::warn!("{note}");
     let event = warning("ChassisMaintenanceJobFailed", &note);
-    ctx.events
-        .publish(&reference(&*observed.chassis), &event)
-        .await;
+    ctx.events.publish(&reference(chassis), &event).await;
 
-    let patch = failed_patch(job, observed.now, &failure.reason, &failure.message);
+    let patch = failed_patch(job, call::now(), &failure.reason, &failure.message);
     ctx.api.patch(&ctx.jobs, job, patch).await
 }

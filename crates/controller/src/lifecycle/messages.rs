@@ -1,9 +1,11 @@
 //! Explains why a node is in its phase, for `status.lifecycle`. Pure.
 
 use ovn_chassis_api::NodePhase::{self, *};
+use ovn_chassis_api::conditions::Explanation;
 use ovn_chassis_api::lists::{format_count, format_name_list};
 use ovn_chassis_api::reason::Reason;
 use ovn_chassis_api::{BlockedRemoval, ParkingCause, Role};
+use ovn_chassis_runtime::k8s::KubeError;
 use ovn_chassis_runtime::ops::format_error_chain;
 
 use super::observation::ObservedNode;
@@ -71,6 +73,18 @@ pub fn default_reason(phase: NodePhase, observed: &ObservedNode) -> Reason {
     }
 }
 
+/// Explains a write that the API server has rejected, or has not answered.
+pub fn explain_rejection(error: &KubeError) -> Explanation<Reason> {
+    if !matches!(error, KubeError::AlreadyExists { .. }) {
+        return (Reason::PermissionDenied, error.to_string());
+    }
+    let message = format!(
+        "{error} and is not managed by this controller (see spec.managedBy), so it is left \
+         untouched: rename or delete it"
+    );
+    (Reason::JobNameTaken, message)
+}
+
 /// Explains what the node is waiting for in its current phase.
 pub fn explain_phase(observed: &ObservedNode, state: &NodeState) -> PhaseExplanation {
     let reason = default_reason(observed.phase, observed);
@@ -126,6 +140,12 @@ pub fn explain_phase(observed: &ObservedNode, state: &NodeState) -> PhaseExplana
             format!("the Northbound database confirmed; waiting for the Southbound: {pending}")
         }
         Evacuated => return explain_evacuated(observed, &state.row_backoff),
+        Stopping
+            if let Some((reason, message)) = &observed.rejection
+                && observed.facts.awaits_reporter =>
+        {
+            return PhaseExplanation::new(*reason, message);
+        }
         Stopping => match &observed.provisioning_problem {
             Some((reason, message)) => return PhaseExplanation::new(*reason, message),
             None => format_list("waiting for the node's pods to terminate", &observed.pods),
@@ -295,6 +315,9 @@ fn explain_parked(observed: &ObservedNode, state: &NodeState) -> PhaseExplanatio
 
 /// Explains what keeps the node's settings from taking effect, if anything does.
 fn explain_settings(observed: &ObservedNode) -> PhaseExplanation {
+    if let Some((reason, message)) = &observed.rejection {
+        return PhaseExplanation::new(*reason, message);
+    }
     if let Some(AddressConflict { address, holder }) = &observed.address_conflict {
         let message = format!(
             "node {} has the tunnel address {address}, with which chassis {holder} is already \
@@ -356,7 +379,8 @@ fn explain_evacuated(observed: &ObservedNode, backoff: &RowBackoff) -> PhaseExpl
              the node's gateway label and remove it again"
         );
         PhaseExplanation::new(Reason::GatewayRowsRecreated, message)
-    } else if observed.address_conflict.is_some()
+    } else if observed.rejection.is_some()
+        || observed.address_conflict.is_some()
         || (observed.provisioning_problem.is_some() && observed.facts.is_applied)
     {
         settings

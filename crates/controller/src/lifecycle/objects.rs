@@ -1,16 +1,10 @@
 //! Writes to a node's OVNChassisNode and Node objects.
 
-use kube::ResourceExt;
-use ovn_chassis_api::names::{
-    ALLOW_LEAVING_ANNOTATION, FORCE_DRAIN_ANNOTATION, OWNER_LABEL, SELECTORS_ANNOTATION,
-    SYSTEM_ID_ANNOTATION,
-};
-use ovn_chassis_api::{Lifecycle, NodePhase, OVNChassisNode, Role, Selectors};
+use ovn_chassis_api::{Lifecycle, OVNChassisNode, Role};
 use ovn_chassis_runtime::k8s::{Result, finalizers_with, merge_patch, unreadable_fields};
 use serde_json::json;
 
-use super::observation::ObservedNode;
-use super::report;
+use super::{node_metadata, report};
 use crate::context::Context;
 use crate::gateway::moves::transfers::Assignment;
 
@@ -83,71 +77,12 @@ pub async fn reset_unreadable_field(ctx: &Context, chassis_node: &OVNChassisNode
     Ok(false)
 }
 
-/// Keeps the owner label, the system-id and the selectors on the Node for as long as its pods are
-/// needed. Returns whether the Node was patched.
-pub async fn sync_node_metadata(ctx: &Context, observed: &ObservedNode) -> Result<bool> {
-    let chassis_node = &observed.chassis_node;
-    let Some(node) = &observed.node else {
-        return Ok(false);
-    };
-    if observed.phase.is_shutting_down() {
-        return release_node(ctx, chassis_node).await;
+/// Removes the owner label from the Node: see [`node_metadata::plan_release`].
+pub async fn release_node(ctx: &Context, chassis_node: &OVNChassisNode) -> Result<()> {
+    if let Some(node) = ctx.node_of(chassis_node)
+        && let Some(metadata) = node_metadata::plan_release(chassis_node, &node)
+    {
+        ctx.api.patch_node(&ctx.nodes, &node, metadata).await?;
     }
-
-    let label = chassis_node.owner().owner_label_value();
-    let annotated_id = node.annotations().get(SYSTEM_ID_ANNOTATION);
-    let id = chassis_node.spec.system_id.as_ref().or(annotated_id);
-    let selectors = Selectors::for_node(&observed.chassis, node).to_json();
-    let is_current = node.labels().get(OWNER_LABEL) == Some(&label)
-        && annotated_id == id
-        && node.annotations().get(SELECTORS_ANNOTATION) == Some(&selectors);
-    // `force-drain` applies to one drain. It stays if the labels already request the next step.
-    let has_selected_role = observed.chassis.desired_role(node) >= chassis_node.spec.role;
-    let is_drained = observed.phase == NodePhase::Evacuated && has_selected_role;
-
-    let metadata = if is_drained && node.annotations().contains_key(FORCE_DRAIN_ANNOTATION) {
-        json!({ "annotations": { FORCE_DRAIN_ANNOTATION: null } })
-    } else if has_selected_role && node.annotations().contains_key(ALLOW_LEAVING_ANNOTATION) {
-        // If the annotation stayed, it would confirm a later removal by accident. The resource
-        // version keeps this patch from deleting a confirmation that has just been added.
-        json!({
-            "resourceVersion": node.resource_version(),
-            "annotations": { ALLOW_LEAVING_ANNOTATION: null },
-        })
-    } else if !is_current {
-        json!({
-            "labels": { OWNER_LABEL: label },
-            "annotations": {
-                SELECTORS_ANNOTATION: selectors,
-                SYSTEM_ID_ANNOTATION: id,
-            },
-        })
-    } else {
-        return Ok(false);
-    };
-
-    ctx.api.patch_node(&ctx.nodes, node, metadata).await?;
-    Ok(true)
-}
-
-/// Removes the owner label from the Node, which terminates its pods. The system-id annotation stays
-/// in case the node returns. Returns whether the Node was patched.
-pub async fn release_node(ctx: &Context, chassis_node: &OVNChassisNode) -> Result<bool> {
-    let Some(node) = ctx.node_of(chassis_node) else {
-        return Ok(false);
-    };
-    if node.labels().get(OWNER_LABEL) != Some(&chassis_node.owner().owner_label_value()) {
-        return Ok(false);
-    }
-
-    let metadata = json!({
-        "labels": { OWNER_LABEL: null },
-        "annotations": {
-            SELECTORS_ANNOTATION: null,
-            ALLOW_LEAVING_ANNOTATION: null,
-            FORCE_DRAIN_ANNOTATION: null,
-        },
-    });
-    ctx.api.patch_node(&ctx.nodes, &node, metadata).await?;
-    Ok(true)
+    Ok(())
 }

@@ -16,11 +16,12 @@ use ovn_chassis_api::{NodePhase, OVNChassis, OVNChassisNode, Role};
 use ovn_chassis_runtime::k8s::{call, earliest};
 
 use super::jobs::{self, Jobs};
+use super::node_metadata;
 use super::phase::{Facts, GatewayRows};
 use super::record::is_record_current;
 use super::row_backoff::RowBackoff;
 use super::state::NodeState;
-use crate::context::Context;
+use crate::context::{Context, Rejections};
 use crate::databases::DatabaseClients;
 use crate::gateway::cached_cloud::{ADDRESSES_UNKNOWN, CachedCloud};
 use crate::gateway::cloud::{AssessedNode, Now};
@@ -60,6 +61,10 @@ pub struct ObservedNode {
     pub address_conflict: Option<AddressConflict>,
     /// The problem that the provisioner reports for this node, if any.
     pub provisioning_problem: Option<Explanation<Reason>>,
+    /// The Jobs or the Node are not up to date.
+    pub needs_reporter: bool,
+    /// Why the API server does not accept a write for this node.
+    pub rejection: Option<Explanation<Reason>>,
     /// The node is waiting for the central or another gateway, so its timeout does not run.
     is_blocked: bool,
     /// The delay until the next reconcile, unless an event triggers one earlier.
@@ -114,6 +119,8 @@ impl ObservedNode {
             database_error,
             address_conflict: holders::find_address_conflict(ctx, &chassis_node),
             provisioning_problem: None,
+            needs_reporter: false,
+            rejection: None,
             is_blocked: shared.central.problem.is_some() || are_databases_unusable,
             requeue_after: None,
             now,
@@ -126,6 +133,7 @@ impl ObservedNode {
         // Each of these uses facts that the previous ones have set.
         observation.read_rows(&mut state.row_backoff);
         observation.read_objects(Duration::from_secs(ctx.settings.dead_agent_wait_seconds));
+        observation.read_pending_writes(ctx.rejections_of(&observation.chassis_node));
         observation.read_placement(&cloud, &assessed, &mut state.placement);
 
         let progressed_at = state.placement.port_move.ports.claims.progressed_at();
@@ -231,6 +239,30 @@ impl ObservedNode {
         if leaves && is_unresponsive {
             self.facts.is_lost = self.is_due_or_requeue(self.phase_age, agent_timeout);
         }
+    }
+
+    /// Finds what the reporter has yet to write. A rejection no longer counts once its write is not
+    /// needed any more.
+    fn read_pending_writes(&mut self, rejections: Rejections) {
+        let Self {
+            chassis,
+            chassis_node,
+            ..
+        } = &*self;
+        let entry = chassis.node_record(self.name.as_str());
+        let has_job_steps = !jobs::plan(chassis_node, entry, &self.jobs).is_empty();
+        let node = self.node.as_deref();
+        let patch = node.and_then(|node| node_metadata::plan(chassis, chassis_node, node));
+
+        let awaits_jobs = has_job_steps && rejections.jobs.is_none();
+        // A Node that kept the owner label would get another OVNChassisNode.
+        let awaits_release = patch.is_some() && self.phase.is_shutting_down();
+        self.facts.awaits_reporter = awaits_jobs || awaits_release;
+        self.needs_reporter = has_job_steps || patch.is_some();
+
+        let of_node = rejections.node.filter(|_| patch.is_some());
+        let of_jobs = rejections.jobs.filter(|_| has_job_steps);
+        self.rejection = of_node.or(of_jobs).map(|rejection| rejection.explanation);
     }
 
     /// Decides where the node's gateway ports go, and sets the facts about them.

@@ -1,9 +1,11 @@
 //! Ends the management of a node without draining it.
 
+use std::sync::Arc;
 use std::time::Instant;
 
+use kube::ResourceExt;
 use kube::runtime::controller::Action;
-use ovn_chassis_api::{HoldDown, OVNChassisNode};
+use ovn_chassis_api::{HoldDown, OVNChassis, OVNChassisNode};
 use ovn_chassis_runtime::k8s::Result;
 use ovn_chassis_runtime::k8s::events::{reference, warning};
 use ovn_chassis_runtime::ops::format_error_chain;
@@ -14,6 +16,27 @@ use super::state::NodeState;
 use super::transactions::{self, TRANSACTION_RETRY_DELAY};
 use super::{jobs, report};
 use crate::context::Context;
+
+/// Returns the OVNChassis of a node. One that was recreated under the same name does not count.
+pub fn find_owner(ctx: &Context, chassis_node: &OVNChassisNode) -> Option<Arc<OVNChassis>> {
+    let chassis = ctx.chassis.get(&chassis_node.owner())?;
+    match chassis_node.owner_references().first() {
+        Some(owner) if chassis.metadata.uid.as_ref() != Some(&owner.uid) => None,
+        _ => Some(chassis),
+    }
+}
+
+/// Whether the deletion of its OVNChassis leaves the node as it is.
+pub fn is_orphaned(ctx: &Context, chassis: &OVNChassis, chassis_node: &OVNChassisNode) -> bool {
+    // A namespace that is being deleted loses what a drain needs, and would then never go away.
+    let is_namespace_terminating = || {
+        let rejection = ctx.rejections_of(chassis_node).jobs;
+        rejection.is_some_and(|rejection| rejection.is_namespace_terminating)
+    };
+    chassis.orphans_nodes()
+        || chassis.has_orphan_finalizer()
+        || (chassis.is_deleted() && (!chassis_node.has_owner() || is_namespace_terminating()))
+}
 
 /// Cleans up a node whose OVNChassis is gone, or is being deleted with the `Orphan` policy. The
 /// database rows stay. After `--cascade=orphan`, so do the pods and the OVNChassisNode.

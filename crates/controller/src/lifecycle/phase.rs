@@ -59,6 +59,9 @@ pub struct Facts {
     pub is_status_current: bool,
     /// The OVNChassis status (still) reports the node as evacuated.
     pub is_reported_evacuated: bool,
+    /// The Jobs do not show the phase yet, or the Node of a leaving node still has the owner label.
+    /// Jobs that the API server has rejected are not waited for.
+    pub awaits_reporter: bool,
     /// The number of pods of the daemons and the agent that are still on the node.
     /// `None` while that is unknown.
     pub pods: Option<usize>,
@@ -166,6 +169,14 @@ pub fn next(phase: Phase, facts: &Facts) -> Next {
             PortStatus::Unknown => SOUTHBOUND,
             _ => Wait("the node's ports to return"),
         },
+
+        // A client must find the Jobs of each of these phases. The ports have left, so no traffic
+        // waits for that.
+        ClearingFlag | RemovingRows | Evacuated | Stopping | Deregistering
+            if facts.awaits_reporter =>
+        {
+            Wait("the Jobs and the Node to be updated")
+        }
 
         ClearingFlag | RemovingRows | Evacuated if stays_gateway => Enter(Parked),
         ClearingFlag if facts.is_applied || facts.is_lost => Enter(RemovingRows),

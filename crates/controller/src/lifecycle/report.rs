@@ -15,7 +15,6 @@ use ovn_chassis_api::{
     StopResponse, TransferSummary,
 };
 use ovn_chassis_ovn::northbound::priority::ORIGINAL_PRIORITY_KEY;
-use ovn_chassis_runtime::k8s::KubeError;
 use ovn_chassis_runtime::k8s::events::{normal, warning};
 use ovn_chassis_runtime::ops::format_error_chain;
 
@@ -212,29 +211,16 @@ fn workloads_warning(observed: &ObservedNode) -> Option<Event> {
     Some(warning("WorkloadsDisconnected", &note))
 }
 
-/// Builds the report of a node that stays in its phase. `rejection` is the error of a request that
-/// the API server rejected.
-pub fn waiting(
-    observed: &ObservedNode,
-    state: &NodeState,
-    rejection: Option<&KubeError>,
-) -> Lifecycle {
+/// Builds the report of a node that stays in its phase.
+pub fn waiting(observed: &ObservedNode, state: &NodeState) -> Lifecycle {
     let mut lifecycle = observed.chassis_node.lifecycle().clone();
-    let mut explanation = match (rejection, &lifecycle.failure) {
-        (Some(error @ KubeError::AlreadyExists { .. }), _) => PhaseExplanation::new(
-            Reason::JobNameTaken,
-            format!(
-                "{error} and is not managed by this controller (see spec.managedBy), so it is \
-                 left untouched: rename or delete it"
-            ),
-        ),
-        (Some(error), _) => PhaseExplanation::new(Reason::PermissionDenied, error.to_string()),
-        (None, Some(failure)) => {
+    let mut explanation = match &lifecycle.failure {
+        Some(failure) => {
             let failure = format_job_failure(failure, &observed.name);
             let message = format!("{failure}; fix the cause, then delete the Job to try again");
             PhaseExplanation::new(Reason::JobFailed, message)
         }
-        (None, None) => messages::explain_phase(observed, state),
+        None => messages::explain_phase(observed, state),
     };
 
     if let Some(removal) = &observed.chassis_node.spec.blocked_removal
@@ -249,6 +235,13 @@ pub fn waiting(
             blocked.message = join(&[&blocked.message, &explanation.message]);
         }
         explanation = blocked;
+    }
+
+    // A rejection is the reason only if nothing else is going on.
+    if let Some((_, message)) = &observed.rejection
+        && !explanation.message.contains(message)
+    {
+        explanation.message = join(&[&explanation.message, message]);
     }
 
     lifecycle.phase = Some(observed.phase);

@@ -86,6 +86,11 @@ impl KubeError {
         matches!(self, Self::Conflict { .. } | Self::NotFound { .. })
     }
 
+    /// Whether there was no response in time, as when an admission webhook hangs.
+    pub fn is_timeout(&self) -> bool {
+        matches!(self, Self::Timeout { .. })
+    }
+
     pub fn is_not_found(&self) -> bool {
         matches!(self, Self::NotFound { .. })
     }
