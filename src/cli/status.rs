@@ -336,7 +336,7 @@ fn hint(reason: Reason) -> Option<&'static str> {
         Reason::LastGateway => "or drain it with --force",
         Reason::DatabaseNotSynced => "check the database's Raft cluster",
         Reason::PodsTerminating => "if the kubelet is down, delete the pods or the Node",
-        Reason::PermissionDenied => "grant the controller this permission",
+        Reason::PermissionDenied => "allow this request of the controller",
         _ => return None,
     })
 }

@@ -138,7 +138,8 @@ pub fn named(name: &str) -> Value {
 }
 
 fn new_chassis_node(node: &str) -> Value {
-    json!({"metadata": {"name": node}, "spec": {"chassisName": CHASSIS, "nodeName": node}})
+    let spec = json!({"chassisName": CHASSIS, "nodeName": node, "external": true});
+    json!({"metadata": {"name": node}, "spec": spec})
 }
 
 pub fn cluster_role_ref(name: &str) -> Value {
@@ -327,6 +328,13 @@ fn policy_limits_broad_role_binding() {
     let other_agent = fixture.client(AGENT_ACCOUNT, Some(other_node));
     assert_denied(patch_status(&other_agent, namespace, node, &status), POLICY);
 
+    // Any ServiceAccount of the namespace may be that of the user's pods, but not of the operator's.
+    let monitoring = fixture.client("monitoring", Some(node));
+    patch_status(&monitoring, namespace, node, &status).unwrap();
+    let managed = json!({"spec": {"external": null}});
+    fixture
+        .admin()
+        .merge(OVN_CHASSIS_NODE, namespace, node, managed);
     for account in ["second-agent", "monitoring"] {
         let client = fixture.client(account, Some(node));
         assert_denied(

@@ -134,12 +134,7 @@ fn drain_and_undrain() {
         0,
         &["node/command-a already evacuated"],
     );
-    assert_command(
-        &world,
-        "drain command-a",
-        0,
-        &["node/command-a drained", "conf.db and the bridges br-int"],
-    );
+    assert_command(&world, "drain command-a", 0, &["node/command-a drained"]);
     assert!(world.node_status("command-a").is_none());
     assert_eq!(world.central.chassis_names(), ["foreign"]);
 

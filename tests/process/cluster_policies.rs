@@ -1,10 +1,14 @@
-//! Clusters in which policies reject our objects, or other tools change them.
+//! Clusters in which policies reject our objects.
 
 use serde_json::{Value, json};
 use test_support::central::Topology;
 use test_support::kube_api::{JOB, Kind, RESOURCE_QUOTA};
 use test_support::poll_until;
 use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
+
+use crate::cli::{assert_exit, spawn_in_namespace};
+use crate::gateways::{bind_port, wait_for_message};
+use crate::make_before_break::move_ports;
 
 const NODE: &str = "node-a";
 
@@ -39,7 +43,7 @@ pub fn forbid_creation(world: &World, namespace: &str, name: &str, kind: Kind, v
 }
 
 #[test]
-fn runs_when_jobs_are_rejected() {
+fn drain_finishes_under_a_quota_for_jobs() {
     let mut world = World::new("no-jobs", Topology::default().without_northd());
     let job_spec = json!({"template": {"spec": {
         "restartPolicy": "Never",
@@ -53,16 +57,16 @@ fn runs_when_jobs_are_rejected() {
     world.start_agent(NODE);
     world.wait_gateway(NODE);
 
-    // Only a drain needs Jobs, and it reports their rejection.
-    world.label(NODE, &[(GATEWAY_LABEL, None)]);
-    world.wait_condition_message(
-        "MaintenanceReady",
-        "False",
-        "MaintenanceError",
-        &["exceeded quota"],
-    );
-    world
-        .kube
-        .delete(RESOURCE_QUOTA, &world.namespace, "no-jobs");
-    world.wait_evacuated(NODE);
+    // Only a drain needs Jobs. It reports their rejection, and goes on without them.
+    let id = world.recorded_system_id(NODE);
+    world.central.seed_chassis(&[&id, "other"]);
+    world.seed_gateway_ports("lr0", 1, &[(&id, 2), ("other", 1)]);
+    bind_port(&world, "lr0-p0", &id);
+    let drain = spawn_in_namespace(&world, &format!("drain {NODE}"));
+    world.wait_condition_message("MaintenanceReady", "True", "", &["exceeded quota"]);
+    move_ports(&world, &["lr0-p0"], "other");
+
+    assert_exit(drain, 0, &["drained"]);
+    assert_eq!(world.central.chassis_names(), ["other"]);
+    wait_for_message(&world, NODE, &["create Job", "exceeded quota"]);
 }

@@ -8,6 +8,7 @@ use test_support::kube_api::{CONFIG_MAP, JOB, OVN_CENTRAL, SECRET};
 use test_support::poll_until;
 use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 
+use crate::gateways::wait_for_message;
 use crate::history;
 
 const NODE: &str = "node-a";
@@ -140,22 +141,11 @@ fn reports_foreign_job() {
     let before = world.kube.create(JOB, &world.namespace, job);
 
     world.label(NODE, &[(GATEWAY_LABEL, None)]);
-    poll_until("the status to name the Job", DEFAULT_TIMEOUT, || {
-        let chassis = world.chassis_object();
-        let record = world.node_status(NODE).unwrap_or_default();
-        let status = format!("{} {record}", chassis["status"]["conditions"]);
-        if status.contains(&name) {
-            Ok(())
-        } else {
-            Err(status)
-        }
-    });
+    wait_for_message(&world, NODE, &[&name, "rename or delete it"]);
+    world.wait_evacuated(NODE);
     let after = world.job("evacuate", NODE).unwrap();
     assert_eq!(after["metadata"]["uid"], before["metadata"]["uid"]);
     assert_eq!(after["status"], before["status"]);
-
-    world.kube.delete(JOB, &world.namespace, &name);
-    world.wait_evacuated(NODE);
     assert!(world.central.gateway_rows().is_empty());
 }
 

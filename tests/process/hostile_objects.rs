@@ -11,7 +11,8 @@ use test_support::sidecar::{pod_manifest, pod_name};
 use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 use test_support::{poll_until, poll_until_true};
 
-use crate::cli::{assert_command, spawn, wait_for_output};
+use crate::cli::{assert_command, assert_exit, spawn, spawn_in_namespace, wait_for_output};
+use crate::cordon::wait_for_phase;
 use crate::failover::{gateways, report};
 use crate::gateways::{bind_port, has_gateway_flag, patch_spec};
 use crate::make_before_break::wait_lowered;
@@ -46,6 +47,7 @@ fn long_unready() -> Value {
 
 /// Restarts the controller. Then `active` loses its uplink, and `leaving` is drained.
 fn assert_failover_and_drain(world: &mut World, active: &str, successor: &str, leaving: &str) {
+    world.keep_pods();
     world.restart_controller();
 
     report(world, active, &["physnet1"]);
@@ -57,7 +59,10 @@ fn assert_failover_and_drain(world: &mut World, active: &str, successor: &str, l
     let labels = [CHASSIS_LABEL, GATEWAY_LABEL].map(|label| format!("{label}-"));
     let command = ["label", "node", leaving, &labels[0], &labels[1]];
     world.control_plane.kubectl(&command).unwrap();
-    assert_command(world, &format!("drain {leaving} --timeout 1m"), 0, &[]);
+    let drain = spawn_in_namespace(world, &format!("drain {leaving} --timeout 1m"));
+    wait_for_phase(world, leaving, "Stopping");
+    world.force_delete_pod(&pod_name(leaving));
+    assert_exit(drain, 0, &[]);
     world.wait_removed(leaving);
     assert!(!world.central.chassis_names().contains(&id));
 }
@@ -212,6 +217,7 @@ fn hoarded_pods_take_bounded_memory() {
     let (mut world, _) = gateways("hoard", ["hoard-a", "hoard-b"]);
     let before = world.controllers[0].memory_kb("VmHWM");
     world.controllers[0].terminate(DEFAULT_TIMEOUT);
+    world.force_delete_pod(&pod_name("hoard-b"));
 
     // The DaemonSet replaces each pod that the kubelet deletes and never confirms as gone.
     let kubelet = world.control_plane.kubelet("hoard-b");

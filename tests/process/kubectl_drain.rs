@@ -259,9 +259,9 @@ fn row_of_a_chassis_that_no_longer_exists_is_no_other_gateway() {
     assert_finishes(drain);
 
     // A gateway with no other than such peers has nothing to wait for.
-    world.central.nbctl(&["lr-del", "lr0"]);
     cluster.kubectl(&["uncordon", B]);
-    cluster.wait_reconciled();
+    cluster.run_blocker(B);
+    world.central.nbctl(&["lr-del", "lr0"]);
     cluster.wait_for_no_blockers();
 }
 

@@ -435,19 +435,20 @@ fn next_leader_resumes_move() {
         bind_port(&world, "lr0-p0", &id);
         world.label(&node, &[(GATEWAY_LABEL, None)]);
         wait_for_crash(&mut world);
-        let start_time = world.job("evacuate", &node).unwrap()["status"]["startTime"].take();
+        let phase_start = |world: &World| {
+            let status = world.chassis_node(&node).unwrap()["status"].take();
+            status["lifecycle"]["lastTransitionTime"].clone()
+        };
+        let before = phase_start(&world);
 
         world.start_controller(&[], &[]);
         wait_preferred(&world, "lr0-p0", "other");
         assert!(has_gateway_flag(&world, &node));
+        assert_eq!(phase_start(&world), before, "the deadline must not restart");
         bind_port(&world, "lr0-p0", "other");
         world.wait_evacuated(&node);
 
-        let job = world.wait_job("evacuate", &node, "Complete");
-        assert_eq!(
-            job["status"]["startTime"], start_time,
-            "the deadline must not restart"
-        );
+        world.wait_job("evacuate", &node, "Complete");
         assert_eq!(world.central.gateway_rows(), ["other"; 2]);
         assert!(!has_saved_priorities(&world));
         history::assert_invariants(&world);

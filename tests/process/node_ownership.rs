@@ -5,7 +5,6 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use test_support::central::Topology;
 use test_support::kube_api::{NODE, OVN_CHASSIS};
-use test_support::sidecar::pod_name;
 use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 use test_support::{poll_until, poll_until_true};
 
@@ -132,8 +131,8 @@ fn node_changes_owner_without_warning() {
     world.kube.create(OVN_CHASSIS, &world.namespace, second);
 
     world.label(node, &[(CHASSIS_LABEL, None), ("rack", Some("2"))]);
-    poll_until_true("the first pod to be deleted", DEFAULT_TIMEOUT, || {
-        world.is_deleted(&pod_name(node))
+    poll_until_true("the new OVNChassisNode", DEFAULT_TIMEOUT, || {
+        world.chassis_node(node).unwrap_or_default()["spec"]["chassisName"] == "second"
     });
     world.start_agent(node);
     poll_until(

@@ -95,7 +95,6 @@ fn drain_by_hook(cloud: &mut Cloud) {
 
     let log = cloud.wait_for_stop(hook);
     assert!(!log.contains("may have stayed"), "{log}");
-    assert!(!has_gateway_flag(&cloud.world, NODE));
 }
 
 fn wait_for_job_report(world: &World) {
@@ -136,6 +135,8 @@ fn ports_move_despite(
     fail_over_and_back(&cloud);
     drain_by_hook(&mut cloud);
     wait_for_report(&cloud.world);
+    // While the ConfigMap hangs, the node may lose its role only after the hook has ended.
+    assert!(hangs || !has_gateway_flag(&cloud.world, NODE));
 
     drop(listener);
     cloud.world.kube.delete(WEBHOOKS, "", WEBHOOK);

@@ -32,7 +32,11 @@ fn drain_survives_chassis_deletion() {
         .kube
         .delete(OVN_CHASSIS, &world.namespace, &world.chassis);
     bind_port(&world, "lr0-p0", &b);
-    assert_exit(drain, 0, &["node/leaves-a drained"]);
+    assert_exit(
+        drain,
+        0,
+        &["node/leaves-a drained", "conf.db and the bridges br-int"],
+    );
     assert!(!world.central.chassis_names().contains(&a));
 }
 

@@ -25,15 +25,20 @@ pub fn read_example(file: &str) -> String {
     std::fs::read_to_string(path).expect("failed to read the example")
 }
 
+/// Differs even between nodes whose Job names collide.
+fn short_name(node: &str) -> String {
+    hash8(&format!("node {node}"))
+}
+
 /// Returns the name of the pod with a node's daemons and agent.
 pub fn pod_name(node: &str) -> String {
-    format!("chassis-{}", hash8(node))
+    format!("chassis-{}", short_name(node))
 }
 
 /// Returns the system-id that a node is configured with. It differs from the name of the node, so
 /// that a test fails if the two are confused.
 pub fn system_id(node: &str) -> String {
-    format!("id-{}", hash8(node))
+    format!("id-{}", short_name(node))
 }
 
 /// Returns the manifest of the pod with a node's daemons and agent.
@@ -50,9 +55,10 @@ pub fn pod_manifest(node: &str) -> Value {
     })
 }
 
-/// Creates the ServiceAccount of the pods, and lets the controller read its client certificate.
+/// Creates the ServiceAccount of the pods, and lets the controller read its client certificate and
+/// log why a Job failed.
 pub fn grant_permissions(kube: &KubeApi, namespace: &str) {
-    for file in ["agent-rbac.yaml", "secret-rbac.yaml"] {
+    for file in ["agent-rbac.yaml", "job-log-rbac.yaml", "secret-rbac.yaml"] {
         let yaml = read_example(file)
             .replace("namespace: openstack", &format!("namespace: {namespace}"))
             .replace("[ovn-client]", &format!("[{CLIENT_SECRET}]"));
