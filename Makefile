@@ -3,7 +3,8 @@
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
 ARGS ?= get nodes
-FILES ?= tests/e2e/smoke*.bats tests/e2e/full/*.bats
+FILES ?= tests/e2e/smoke*.bats $(shell tests/run --list-e2e)
+SUITES = $(shell tests/run --list)
 
 TOOLS := $(shell source tests/lab/settings.bash && echo "$$LAB_BIN")
 # Every target enables the same features, so that each crate is compiled only once.
@@ -32,9 +33,8 @@ test: ## Run the unit and integration tests
 test-smoke: ## Run the short tests on real nodes, in both modes
 	@tests/run smoke
 
-test-full: ## Run these, the other tests on real nodes, other versions, Neutron and a release
-	@tests/run unit $(INTEGRATION) smoke cert-manager chaos neutron e2e ovn-26.03 kubernetes-1.32 \
-		release
+test-full: ## Run these, the other tests on real nodes, other versions, Neutron and a release (SUITES=)
+	@tests/run $(SUITES)
 
 test-unit: ## Run the tests that need no servers
 	@tests/run unit

@@ -16,24 +16,43 @@ concurrency:
   cancel-in-progress: true
 
 jobs:
-  test:
+  # Every change gets the short level in one job. Nightly and manual runs get the full level.
+  plan:
     runs-on: ubuntu-24.04
-    timeout-minutes: 240
+    timeout-minutes: 5
+    outputs:
+      jobs: ${{ steps.full.outputs.jobs || '[""]' }}
+    steps:
+      - uses: actions/checkout@v4
+      - id: full
+        if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+        run: |
+          jobs=$(.ci/list-jobs)
+          echo "jobs=$jobs" >>"$GITHUB_OUTPUT"
+
+  test:
+    name: ${{ matrix.arguments || 'test' }}
+    needs: plan
+    strategy:
+      fail-fast: false
+      matrix:
+        arguments: ${{ fromJSON(needs.plan.outputs.jobs) }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
     # The tests install Debian packages and create network namespaces.
     container:
       image: rust:1.95-bookworm
       options: --privileged --init
     env:
       LAB_CACHE: /var/cache/ovn-chassis
-      # Every change gets the short level. Nightly and manual runs get the full one.
-      TARGET: ${{ contains(fromJSON('["push", "pull_request"]'), github.event_name) && 'test' || 'test-full' }}
     steps:
       - uses: actions/checkout@v4
       - uses: actions/setup-go@v5
-        if: env.TARGET == 'test-full'
+        if: matrix.arguments != ''
         with:
           go-version: "1.26"
           cache: false
+      # The jobs of a run share one entry. One for each would exceed the size of the cache.
       - uses: actions/cache@v4
         with:
           path: |
@@ -41,11 +60,13 @@ jobs:
             /var/cache/ovn-chassis/target
             /var/cache/ovn-chassis/tools*
             /var/cache/ovn-chassis/cert-manager-*
-          key: rust-1.95-${{ env.TARGET }}-${{ hashFiles('Cargo.*', 'tests/lab/tools.txt', 'tests/lab/settings.bash') }}
+          key: rust-1.95-${{ matrix.arguments && 'full' || 'short' }}-${{ hashFiles('Cargo.*', 'tests/lab/tools.txt', 'tests/lab/settings.bash') }}
           restore-keys: rust-1.95-
       - name: Install prerequisites
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           rustup component add clippy rustfmt
-      - run: |
-          if [ "$TARGET" = test ]; then .ci/run; else .ci/run "$TARGET"; fi
+      - name: Run the checks
+        env:
+          ARGUMENTS: ${{ matrix.arguments }}
+        run: echo "$ARGUMENTS" | xargs .ci/run
