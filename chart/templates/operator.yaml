@@ -14,6 +14,10 @@ rules:
 - apiGroups: [""]
   resources: [pods]
   verbs: [patch, delete]
+# Create the pod that logs why a Job failed.
+- apiGroups: [""]
+  resources: [pods]
+  verbs: [create]
 - apiGroups: [""]
   resources: [serviceaccounts]
   verbs: [get, list, watch, create, patch, update, delete]

@@ -49,59 +49,133 @@ spec:
     expression: dyn(oldObject)
   - name: versions
     expression: "[variables.new, variables.old].filter(version, version != null)"
-  - name: podSpecs
-    expression: >-
-      request.operation != 'CREATE' ? [] :
-      variables.kind == 'Pod' ? [variables.new.spec] :
-      variables.kind == 'Job' ? [variables.new.spec.template.spec] : []
+  - name: createsPod
+    expression: variables.kind == 'Pod' && request.operation == 'CREATE'
+  - name: createsJob
+    expression: variables.kind == 'Job' && request.operation == 'CREATE'
+  - name: hasPodSpec
+    expression: variables.createsPod || variables.createsJob
+  - name: pod
+    expression: "variables.createsJob ? variables.new.spec.template.spec : variables.new.spec"
+  - name: container
+    expression: variables.pod.containers[0]
   - name: isDrainBlocker
     expression: >-
       variables.kind in ['Pod', 'PodDisruptionBudget'] && request.namespace == variables.ownNamespace &&
       variables.versions.all(version, version.metadata.name.startsWith('gateway-ports-') &&
       version.metadata.?labels[?'app.kubernetes.io/name'].orValue('') == 'ovn-chassis-drain-blocker')
+  # Each list starts with what the controller writes. The rest is what the API server, its admission
+  # plugins and common webhooks add before this policy sees the object.
+  - name: unknownFields
+    expression: >-
+      variables.pod.filter(field, !(field in [
+      'affinity', 'automountServiceAccountToken', 'containers', 'enableServiceLinks',
+      'imagePullSecrets', 'restartPolicy', 'terminationGracePeriodSeconds', 'tolerations',
+      'activeDeadlineSeconds', 'dnsConfig', 'dnsPolicy', 'nodeSelector', 'preemptionPolicy',
+      'priority', 'priorityClassName', 'schedulerName', 'schedulingGates', 'securityContext',
+      'serviceAccount', 'serviceAccountName', 'topologySpreadConstraints'])) +
+      variables.pod.?affinity.orValue({}).filter(field, field != 'nodeAffinity') +
+      variables.pod.?securityContext.orValue({}).filter(field, !(field in [
+      'fsGroup', 'fsGroupChangePolicy', 'runAsGroup', 'runAsNonRoot', 'runAsUser',
+      'seLinuxOptions', 'seccompProfile', 'supplementalGroups'])) +
+      variables.container.filter(field, !(field in [
+      'command', 'image', 'imagePullPolicy', 'name', 'resources', 'securityContext',
+      'resizePolicy', 'terminationMessagePath', 'terminationMessagePolicy'])) +
+      (variables.createsJob ? variables.new.spec.filter(field, !(field in [
+      'activeDeadlineSeconds', 'backoffLimit', 'completions', 'managedBy', 'parallelism',
+      'template', 'ttlSecondsAfterFinished',
+      'completionMode', 'manualSelector', 'podReplacementPolicy', 'selector', 'suspend'])) : [])
+  - name: labels
+    expression: variables.new.metadata.?labels.orValue({})
+  # Labels and annotations can ask a webhook or a network plugin for an identity or a network.
+  - name: unknownKeys
+    expression: >-
+      variables.labels.filter(key, !(key in [
+      'app.kubernetes.io/name', 'app.kubernetes.io/instance', 'app.kubernetes.io/managed-by',
+      'sidecar.istio.io/inject'] + (variables.isDrainBlocker ? [] : [
+      'app.kubernetes.io/component', 'batch.kubernetes.io/controller-uid',
+      'batch.kubernetes.io/job-name', 'controller-uid', 'job-name']))) +
+      variables.new.metadata.?annotations.orValue({}).filter(key, !(key in [
+      'kubectl.kubernetes.io/default-container', 'linkerd.io/inject', 'ovn.openstack.c5c3.io/node',
+      'kubernetes.io/limit-ranger', 'openshift.io/scc', 'seccomp.security.alpha.kubernetes.io/pod',
+      'security.openshift.io/validated-scc-subject-type']))
   validations:
-  - expression: >-
-      variables.podSpecs.all(pod,
-      !has(pod.volumes) && !has(pod.initContainers) && !has(pod.resourceClaims) &&
-      !pod.?hostNetwork.orValue(false) && !pod.?hostPID.orValue(false) && !pod.?hostIPC.orValue(false) &&
-      !pod.?securityContext.?sysctls.hasValue())
+  - expression: "!variables.hasPodSpec || size(variables.unknownFields) == 0"
     reason: Forbidden
-    message: the controller's pods may have no volumes, init containers or access to the host
+    messageExpression: >-
+      "the controller's pods and Jobs may not set " + variables.unknownFields.join(', ')
+  # A kubelet can request a token for the ServiceAccount of any of its pods, mounted or not. RBAC
+  # limits the namespaces, because `default` may have rights in some.
   - expression: >-
-      variables.podSpecs.all(pod, pod.containers.all(c,
-      c.?securityContext.?runAsNonRoot.orValue(false) &&
-      !c.securityContext.?privileged.orValue(false) &&
-      !c.securityContext.?allowPrivilegeEscalation.orValue(true) &&
-      !c.securityContext.?capabilities.?add.hasValue()))
+      !variables.hasPodSpec || (!variables.pod.?automountServiceAccountToken.orValue(true) &&
+      ['serviceAccountName', 'serviceAccount'].all(field,
+      variables.pod[?field].orValue('default') == 'default'))
+    reason: Forbidden
+    message: the controller's pods must have the ServiceAccount default, without its token
+  - expression: >-
+      !variables.hasPodSpec || (variables.container.?securityContext.orValue({}) == {
+      'runAsNonRoot': dyn(true), 'runAsUser': dyn(65532), 'runAsGroup': dyn(65532),
+      'privileged': dyn(false), 'allowPrivilegeEscalation': dyn(false),
+      'readOnlyRootFilesystem': dyn(true), 'capabilities': dyn({'drop': ['ALL']}),
+      'seccompProfile': dyn({'type': 'RuntimeDefault'})} &&
+      variables.pod.?securityContext.?seccompProfile.?type.orValue('RuntimeDefault') == 'RuntimeDefault' &&
+      variables.pod.?securityContext.?seLinuxOptions.orValue({}).all(field, field == 'level'))
     reason: Forbidden
     message: the controller's pods must run without privileges
+  # Other resources are devices. The termination message is a writable file at any path.
   - expression: >-
-      variables.podSpecs.all(pod, pod.containers.all(c,
-      has(c.command) && size(c.command) == 4 && c.command[0] == 'ovn-chassis' &&
-      c.command[1] == (variables.isDrainBlocker ? 'pause' : 'echo') &&
-      !has(c.env) && !has(c.envFrom) && !has(c.ports) && !has(c.lifecycle) &&
-      !has(c.startupProbe) && !has(c.readinessProbe) && !has(c.livenessProbe)))
+      !variables.hasPodSpec || (['requests', 'limits'].all(field,
+      variables.container.?resources[?field].orValue({}).all(resource,
+      resource in ['cpu', 'memory', 'ephemeral-storage'])) &&
+      variables.container.terminationMessagePath == '/dev/termination-log')
     reason: Forbidden
-    message: the controller's pods may only print a message
+    message: the controller's pods may have no devices or files of the host
+  - expression: >-
+      !variables.hasPodSpec || (size(variables.pod.containers) == 1 &&
+      size(variables.container.?command.orValue([])) == 4 &&
+      variables.container.command[0] == 'ovn-chassis' &&
+      variables.container.command[1] == (variables.isDrainBlocker ? 'pause' : 'echo') &&
+      variables.container.command[2] == '--' &&
+      (variables.isDrainBlocker || variables.pod.restartPolicy == 'Never'))
+    reason: Forbidden
+    message: the controller's pods may have only one container, which prints a message
   # The kubelet would evict other pods to admit a critical one.
-  - expression: >-
-      variables.podSpecs.all(pod,
-      !has(pod.nodeName) && !pod.?priorityClassName.orValue('').startsWith('system-'))
+  - expression: "!variables.hasPodSpec || !variables.pod.?priorityClassName.orValue('').startsWith('system-')"
     reason: Forbidden
-    message: the controller's pods may not bypass the scheduler or be critical
-  # The template of a Job is exempt, because it never runs. A drain thus goes on during an upgrade.
+    message: the controller's pods may not be critical
+  # Another controller could adopt an object that has none.
   - expression: >-
-      variables.kind != 'Pod' || request.operation == 'DELETE' ||
-      variables.new.spec.containers.all(c, c.image == variables.image)
+      !variables.hasPodSpec || (!has(variables.new.metadata.finalizers) &&
+      variables.new.metadata.?ownerReferences.orValue([]).map(owner,
+      owner.?controller.orValue(false) ? owner.kind : '') ==
+      [variables.createsJob ? 'OVNChassis' : variables.isDrainBlocker ? 'PodDisruptionBudget' : 'Job'])
+    reason: Forbidden
+    message: the controller's pods and Jobs must have their usual owner, and no finalizers
+  # The template of a Job is exempt from the next four rules, because it never runs. A drain thus
+  # goes on during an upgrade, and if a webhook labels the template.
+  - expression: "!variables.createsPod || variables.container.image == variables.image"
     reason: Forbidden
     message: the controller's pods must have the controller's image
   # A kubelet may read every Secret that one of its pods names, whatever its type.
   - expression: >-
-      variables.kind != 'Pod' || request.operation == 'DELETE' ||
-      variables.new.spec.?imagePullSecrets.orValue([]).all(secret,
-      secret.name in variables.pullSecrets)
+      !variables.createsPod ||
+      variables.pod.?imagePullSecrets.orValue([]).all(secret, secret.name in variables.pullSecrets)
     reason: Forbidden
     message: the controller's pods may name only the Secrets in the chart's imagePullSecrets
+  - expression: "!variables.createsPod || size(variables.unknownKeys) == 0"
+    reason: Forbidden
+    messageExpression: >-
+      "the controller's pods may not have the label or annotation " + variables.unknownKeys.join(', ')
+  # With other values, the selectors of Services, workloads and NetworkPolicies could match.
+  - expression: >-
+      !variables.createsPod ||
+      (variables.labels[?'app.kubernetes.io/managed-by'].orValue('') == 'ovn-chassis-controller' &&
+      (variables.isDrainBlocker ?
+      variables.labels[?'app.kubernetes.io/instance'].orValue('') == variables.new.metadata.name :
+      variables.labels[?'app.kubernetes.io/name'].orValue('') == 'ovn-chassis' &&
+      variables.labels[?'app.kubernetes.io/component'].orValue('') in ['apply', 'evacuate', 'chassis-del']))
+    reason: Forbidden
+    message: the controller's pods may not have the labels of other pods
   - expression: variables.kind != 'Pod' || request.operation == 'CREATE' || variables.isDrainBlocker
     reason: Forbidden
     message: the controller may delete only the pods of its drain blockers
@@ -115,6 +189,14 @@ spec:
       variables.versions.all(job, job.spec.?managedBy.orValue('') == 'ovn.openstack.c5c3.io/ovn-chassis')
     reason: Forbidden
     message: the controller may write only Jobs that it manages
+  - expression: >-
+      variables.kind != 'Job' || request.operation != 'UPDATE' ||
+      (variables.versions.all(job, job.spec.all(field, field == 'ttlSecondsAfterFinished' ||
+      variables.new.spec[?field] == variables.old.spec[?field])) &&
+      ['ownerReferences', 'finalizers'].all(field,
+      variables.new.metadata[?field] == variables.old.metadata[?field]))
+    reason: Forbidden
+    message: the controller may not change a Job's owner, finalizers or spec, except for its expiry
   - expression: >-
       variables.kind != 'ConfigMap' ||
       variables.versions.all(map, map.metadata.name.endsWith('-nodes') && !has(map.binaryData) &&

@@ -53,10 +53,11 @@ rules:
 - apiGroups: [batch]
   resources: [jobs/finalizers]
   verbs: [update]
-# Track the pods of the daemons, and create drain blockers and the pod that logs why a Job failed.
+# Track the pods of the daemons. Creating pods is granted per namespace, because a pod gives its node
+# the rights of the namespace's default ServiceAccount.
 - apiGroups: [""]
   resources: [pods]
-  verbs: [get, list, watch, create]
+  verbs: [get, list, watch]
 - apiGroups: [events.k8s.io, ""]
   resources: [events]
   verbs: [create, patch]
@@ -121,7 +122,7 @@ rules:
   verbs: [list, watch, create, delete]
 - apiGroups: [""]
   resources: [pods]
-  verbs: [delete]
+  verbs: [create, delete]
 # The Deployment owns them, so that they are deleted with it.
 - apiGroups: [apps]
   resources: [deployments]

@@ -6,6 +6,9 @@
 //! | [`config_map`] | ConfigMap `{chassis}-nodes` |
 //! | [`drain_blocker`] | Pod and PodDisruptionBudget `gateway-ports-{node}-{hash}` |
 //! | [`jobs`] | `{chassis}-{apply,evacuate,chassis-del}-{hash}` and the pod that logs a failure |
+//!
+//! The policy `ovn-chassis-confinement` lists the fields, labels and annotations of the pods and
+//! Jobs, and rejects any other.
 
 pub mod config_map;
 pub mod drain_blocker;
