@@ -51,8 +51,8 @@ test-neutron: ## Test with Neutron writing to the Northbound database
 chaos: packages tools ## Inject random changes and faults (DURATION=300 seconds, SEED=, SEEDS=)
 	$(CARGO_TEST) --test process -- --ignored --nocapture chaos::selected_sequences
 
-model: ## Check gateway placement against random histories in virtual time (N=5000 histories)
-	MODEL_HISTORIES=$(or $(N),5000) $(CARGO_TEST) --lib -- tests::ports_stay tests::rollouts:: tests::scenarios::
+model: ## Check gateway placement and rollouts against random histories (N=5000 per test)
+	MODEL_HISTORIES=$(or $(N),5000) $(CARGO_TEST) --lib -- model::tests:: tests::placement:: tests::rollouts::
 
 model-large: ## Report how rollouts end on 1,000 simulated nodes (N=100 seeds)
 	MODEL_SEEDS=$(or $(N),100) cargo test --locked -p ovn-chassis-operator --lib \

@@ -36,6 +36,7 @@ const CONTROLLER_ORDER: &[&str] = &[
     "watches",
     "drain_blocker",
     "fixtures",
+    "model",
 ];
 
 /// The modules of `src/agent`. Each may use only those before it.

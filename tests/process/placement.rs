@@ -1,7 +1,7 @@
 //! Ports move only between nodes that are known to work, and the status shows those that are down.
 //!
-//! The model test in the controller's crate covers combinations. These tests cover what it leaves
-//! out: the API, the agent's heartbeats, the commands and the messages.
+//! The model test in `crates/controller/src/model` covers combinations. These tests cover what it
+//! leaves out: the API, the agent's heartbeats, the commands and the messages.
 
 use serde_json::{Value, json};
 use test_support::central::Topology;

@@ -38,6 +38,8 @@ pub mod identity;
 pub mod lifecycle;
 pub mod membership;
 mod metrics;
+#[cfg(any(test, feature = "fixtures"))]
+pub mod model;
 mod node;
 pub mod provisioner;
 mod provisioners;

@@ -10,6 +10,7 @@ mod scenarios;
 
 use ovn_chassis_api::Change;
 use ovn_chassis_api::reason::RolloutReason;
+use ovn_chassis_controller::model::histories::check_histories;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -18,6 +19,7 @@ use serde_json::json;
 use self::cloud::{Cloud, FOREVER};
 use self::machine::{Effect, Fault};
 
+const HISTORIES: u32 = 150;
 const NODES: usize = 12;
 const GATEWAYS: usize = 2;
 const CONVERGENCE_SECONDS: i64 = 3 * 3600;
@@ -158,7 +160,8 @@ impl Cloud {
 #[test]
 fn bad_revisions_stop_and_corrections_arrive() {
     let delay = select(&[0, 10, 20, 30, 100, 700][..]);
-    super::check_histories(vec((delay, any_event()), 1..10), |history| {
+    let histories = vec((delay, any_event()), 1..10);
+    check_histories(HISTORIES, histories, |history| {
         let spec = json!({"updateStrategy": {"maxUnavailable": 3}});
         let mut cloud = Cloud::new(NODES, GATEWAYS, spec);
         let result = cloud.run(history);

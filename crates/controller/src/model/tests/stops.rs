@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use ovn_chassis_api::{NodePhase, ParkingCause, StopResponse};
+use ovn_chassis_api::{NodePhase, ParkingCause};
 use rstest::rstest;
 use serde_json::{from_value, json};
 
-use super::connections::enable;
-use super::world::{Fault, Request};
 use super::{Event, Simulation};
+use crate::model::connections::enable;
+use crate::model::world::{Fault, Request};
 
 const PORTS: usize = 10;
 
@@ -21,21 +21,6 @@ fn two_gateways() -> Simulation {
 }
 
 impl Simulation {
-    /// Starts the node's hook, and runs until the stop is allowed. That must take at most
-    /// `seconds`.
-    #[track_caller]
-    fn stop(&mut self, node: usize, seconds: i64) -> StopResponse {
-        self.apply(&Event::Stop(node));
-        for _ in 0..seconds {
-            self.wait(1);
-            let response = self.world.machines[node].chassis_node.stop_response();
-            if let Some(response) = response.filter(|response| response.allowed) {
-                return response.clone();
-            }
-        }
-        panic!("the hook still waits:\n{}", self.world.history.join("\n"));
-    }
-
     /// Returns the seconds until the node is in `phase`.
     fn wait_for_phase(&mut self, node: usize, phase: NodePhase) -> usize {
         let seconds = (0..600).position(|_| {
@@ -52,7 +37,6 @@ impl Simulation {
 #[case::cordoned_successor(Some(Event::Ask(1, Request::Cordon)))]
 #[case::restarting_successor(Some(Event::Restart(1)))]
 #[case::drain(Some(Event::Ask(0, Request::RemoveLabel)))]
-#[case::rollout(Some(Event::Rollout))]
 fn ports_leave_before_the_stop(#[case] event: Option<Event>) {
     let mut simulation = two_gateways();
     event.inspect(|event| simulation.apply(event));
@@ -113,7 +97,8 @@ fn gateway_in_its_hold_down_is_a_successor() {
     assert_eq!(cause, Some(ParkingCause::HoldDown));
 }
 
-/// As in a rollout, the second gateway stops during the restart, hold-down or return of the first.
+/// As in the rolling update of a DaemonSet, the second gateway stops during the restart, hold-down
+/// or return of the first.
 #[test]
 fn gateways_stop_one_after_the_other() {
     for delay in (3..45).step_by(3) {

@@ -3,9 +3,10 @@
 use ovn_chassis_api::{NodePhase, TransferAction, TransferProblem, TransferSummary};
 use rstest::rstest;
 
-use super::connections::{CONNECT_SECONDS, enable};
-use super::world::{Fault, Request};
-use super::{Event, Simulation, invariants};
+use super::{Event, Simulation};
+use crate::model::connections::{CONNECT_SECONDS, enable};
+use crate::model::invariants;
+use crate::model::world::{Fault, Request};
 
 /// How long the guide waits for a drain.
 const DRAIN_SECONDS: i64 = 300;
@@ -370,10 +371,11 @@ fn chassis_that_steals_a_port_gets_no_transfer() {
         world,
         leader,
         monitor,
+        extension,
         ..
     } = &mut simulation;
     world.databases.bind(0, Some(2));
     world.has_changed = true;
-    leader.run(world, monitor).unwrap();
+    leader.run(world, monitor, extension).unwrap();
     assert_eq!(world.machines[2].chassis_node.lifecycle().transfers, []);
 }

@@ -7,8 +7,8 @@ use ovn_chassis_ovn::northbound::{Candidate, GatewayIndex, Step};
 use ovn_chassis_ovn::southbound::ChassisIndex;
 use ovn_chassis_ovsdb::{Datum, Row, Uuid};
 
-use super::world::{GATEWAYS, system_id};
-
+/// The first nodes are the gateways.
+pub const GATEWAYS: usize = 5;
 pub const NETWORK: &str = "physnet1";
 /// All gateways map it, and no port uses it.
 pub const UNUSED_NETWORK: &str = "physnet2";
@@ -47,6 +47,10 @@ pub struct Databases {
     pub ports: Vec<Port>,
     pub northbound: Database<GatewayIndex>,
     pub southbound: Database<ChassisIndex>,
+}
+
+pub fn system_id(node: usize) -> SystemId {
+    SystemId::new(format!("n{node:02}"))
 }
 
 fn row_number(port: usize, gateway: usize) -> u128 {

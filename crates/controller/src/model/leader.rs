@@ -5,29 +5,23 @@ use std::time::{Duration, Instant};
 
 use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::{LastGateway, Lifecycle, NodePhase};
-use ovn_chassis_controller::fixtures::time;
-use ovn_chassis_controller::gateway::cloud::{AssessedNode, Cloud, Now};
-use ovn_chassis_controller::gateway::moves::preconditions::ClusterActivity;
-use ovn_chassis_controller::gateway::placement::{self, PlacementState};
-use ovn_chassis_controller::gateway::plan::Source;
-use ovn_chassis_controller::health::{Evidence, assess};
-use ovn_chassis_controller::lifecycle::phase::{self, Facts, GatewayRows, Next, Work};
-use ovn_chassis_controller::lifecycle::roles;
-use ovn_chassis_controller::status::tunnels;
 use ovn_chassis_ovn::indexed::NotSynced;
 use ovn_chassis_ovn::northbound::{GatewayIndex, Localnet, PhysicalNetworks};
 use ovn_chassis_ovn::southbound::ChassisIndex;
 use serde_json::{from_value, json};
 
-use super::database::NETWORK;
+use super::database::{GATEWAYS, NETWORK, system_id};
+use super::extension::{ChassisPass, Extension};
 use super::invariants::Monitor;
-use super::rollouts::cloud::templates_named;
-use super::rollouts::machine::INITIAL;
-use super::world::{GATEWAYS, NODES, World, system_id};
-use crate::rollout::node::RolloutNode;
-use crate::rollout::targets::Inputs;
-use crate::rollout::update::PodAction;
-use crate::rollout::{self, templates};
+use super::world::{NODES, World};
+use crate::fixtures::time;
+use crate::gateway::cloud::{AssessedNode, Cloud, Now};
+use crate::gateway::placement::{self, PlacementState};
+use crate::gateway::plan::Source;
+use crate::health::{Evidence, assess};
+use crate::lifecycle::phase::{self, Facts, GatewayRows, Next, Work};
+use crate::lifecycle::roles;
+use crate::status::tunnels;
 
 const RESYNC_SECONDS: i64 = 10;
 /// More writes within one second mean that the reconcilers do not converge.
@@ -132,21 +126,26 @@ impl Leader {
     }
 
     /// Runs the reconciles that a change or a timer has triggered, until none writes anything.
-    pub fn run(&mut self, world: &mut World, monitor: &mut Monitor) -> Result<(), String> {
+    pub fn run(
+        &mut self,
+        world: &mut World,
+        monitor: &mut Monitor,
+        extension: &impl Extension,
+    ) -> Result<(), String> {
         let age = world.second - self.started_at;
         if age < 0 {
             return Ok(());
         }
         world.has_changed |= age == 0;
         if age % RESYNC_SECONDS == 0 {
-            self.reconcile_chassis(world, monitor)?;
+            self.reconcile_chassis(world, monitor, extension)?;
             self.report_tunnels(world);
         }
 
         for _ in 0..MAX_ROUNDS {
             let has_changed = std::mem::take(&mut world.has_changed);
             if has_changed {
-                self.reconcile_chassis(world, monitor)?;
+                self.reconcile_chassis(world, monitor, extension)?;
             }
             for index in 0..GATEWAYS {
                 let state = &self.nodes[index];
@@ -180,83 +179,41 @@ impl Leader {
         }
     }
 
-    fn reconcile_chassis(&self, world: &mut World, monitor: &Monitor) -> Result<(), String> {
-        let now = world.now();
-        let cloud = self.view(world);
-        let nodes = cloud.nodes();
-        let activity = ClusterActivity::new(&nodes);
-        let lookup = |id: &SystemId| {
-            let source = Source::new(&cloud, &cloud.node(id)?, id, now);
+    fn reconcile_chassis(
+        &self,
+        world: &mut World,
+        monitor: &Monitor,
+        extension: &impl Extension,
+    ) -> Result<(), String> {
+        let predict_drain = |world: &World, id: &SystemId| {
+            let cloud = self.view(world);
+            let source = Source::new(&cloud, &cloud.node(id)?, id, world.now());
             source.predict_drain().ok()
         };
+        let nodes = self.view(world).nodes();
         let requests = nodes.iter().enumerate().map(|(index, node)| {
             roles::Request::new(node, Some(system_id(index)), node.selected_role())
         });
+        let lookup = |id: &SystemId| predict_drain(world, id);
         let roles = roles::plan(&Vec::from_iter(requests), LastGateway::Proceed, &lookup);
 
-        let nodes = nodes
-            .into_iter()
-            .enumerate()
-            .map(|(index, node)| RolloutNode {
-                id: Some(system_id(index)),
-                is_busy: roles[index].is_busy,
-                ..RolloutNode::new(node, world.machines[index].node_pods(), &activity)
-            });
-        let nodes = Vec::from_iter(nodes);
-        let desired = templates_named(&world.pod_revision);
-        let inputs = Inputs {
-            chassis: &world.chassis,
-            settings: &world.machines[0].chassis_node.spec.settings,
-            templates: &desired,
-            live_templates: &templates_named(INITIAL),
-            is_image_blocked: false,
-            max_unavailable: 8,
-            other_gateways: &[],
-            southbound_since: Some(time(self.started_at)),
-            southbound_responds: true,
-            now,
+        let pass = ChassisPass {
+            nodes,
+            roles: &roles,
+            southbound_since: time(self.started_at),
+            predict_drain: &predict_drain,
+            monitor,
         };
-        let plan = rollout::plan(inputs, &nodes, &lookup, &ToString::to_string);
-        if world.chassis.status_or_default().rollout.as_ref() != Some(&plan.status) {
-            let chassis = Arc::make_mut(&mut world.chassis);
-            chassis.status.get_or_insert_default().rollout = Some(plan.status);
-            return self.reconcile_chassis(world, monitor);
+        if extension.reconcile(world, pass)?.is_break() {
+            return self.reconcile_chassis(world, monitor, extension);
         }
 
-        for (index, next) in plan.nodes.into_iter().enumerate() {
-            for action in &next.pod_actions {
-                let templates = match action {
-                    PodAction::CreateReplacement { revision, .. }
-                        if Some(revision) != plan.status.pods.revision.as_ref() =>
-                    {
-                        &templates::stable(&plan.status.pods)
-                    }
-                    _ => &desired,
-                };
-                let name = templates::hash(&templates["ovs"]);
-                world.machines[index].act(action, name, world.second);
+        for (index, decision) in roles.iter().enumerate() {
+            let chassis_node = &mut world.machines[index].chassis_node;
+            if chassis_node.spec.role != decision.role {
+                Arc::make_mut(chassis_node).spec.role = decision.role;
+                world.log(format_args!("node {index}: {:?}", decision.role));
                 world.has_changed = true;
-            }
-
-            let role = roles[index].role;
-            let old = nodes[index].spec();
-            if old.role == role && next.fields.are_in(old) {
-                continue;
-            }
-            let update = next.fields.current_update.as_ref();
-            let summary = update.map(|update| (update.step, update.park));
-            if index < GATEWAYS {
-                world.log(format_args!("node {index}: {role:?}, update {summary:?}"));
-            }
-
-            let machine = &mut world.machines[index];
-            let was_handing_over = machine.is_replacing_pod();
-            let spec = &mut Arc::make_mut(&mut machine.chassis_node).spec;
-            spec.role = role;
-            next.fields.copy_to(spec);
-            world.has_changed = true;
-            if !was_handing_over && world.machines[index].is_replacing_pod() {
-                monitor.check_pod_replacement(world, index)?;
             }
         }
         Ok(())

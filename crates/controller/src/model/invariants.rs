@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use kube::ResourceExt;
 use ovn_chassis_api::names::{PARK_ANNOTATION, PARK_FORCED};
 use ovn_chassis_api::{NodePhase, ParkingCause, Role};
-use ovn_chassis_controller::gateway::moves::transaction::Transaction;
 use ovn_chassis_ovn::northbound::priority::MIN_PRIORITY;
 
-use super::database::NETWORK;
-use super::world::{Fault, GATEWAYS, MAX_LAG, Machine, World, system_id};
+use super::database::{GATEWAYS, NETWORK, system_id};
+use super::world::{Fault, MAX_LAG, Machine, World};
+use crate::gateway::moves::transaction::Transaction;
 
 /// How long a change may go unnoticed: two gateways answer their sync requests one after the other.
 const REPORT_SECONDS: i64 = 2 * MAX_LAG + 2;
@@ -101,21 +101,14 @@ impl Monitor {
         }
     }
 
-    /// Checks that a working node starts no pod replacement while a batch is on its way.
-    pub fn check_pod_replacement(&self, world: &World, node: usize) -> Result<(), String> {
-        let machine = &world.machines[node];
-        let is_assessable = machine.unreachable_at < world.second - UNREACHABLE_SECONDS
-            && machine.changed_at < world.second - REPORT_SECONDS;
-        let is_moving = self.in_transit.iter().any(|(port, (target, _))| {
+    /// Whether a port of a batch is on its way to a gateway that can take it.
+    pub fn has_ports_in_transit(&self, world: &World) -> bool {
+        self.in_transit.iter().any(|(port, (target, _))| {
             let has_arrived = world.databases.ports[*port].host == Some(*target);
             // The removal of a label ends a return at once.
             let target = &world.machines[*target];
             !has_arrived && is_working(target) && target.chassis_node.keeps_rows()
-        });
-        if is_moving && is_assessable && machine.is_in_sync() {
-            return Err(format!("node {node} replaces its pod while ports move"));
-        }
-        Ok(())
+        })
     }
 
     /// Checks that each port with a working candidate is soon on a gateway that forwards.
@@ -189,6 +182,14 @@ impl Monitor {
     }
 }
 
+/// Whether the controller has had the time to learn that the node is in sync.
+pub fn is_known_in_sync(world: &World, node: usize) -> bool {
+    let machine = &world.machines[node];
+    machine.is_in_sync()
+        && machine.unreachable_at < world.second - UNREACHABLE_SECONDS
+        && machine.changed_at < world.second - REPORT_SECONDS
+}
+
 /// A fault that only the probe shows may follow the port, and waits for a successor's hold-down.
 fn awaits_hold_down(world: &World, port: usize, choice: usize) -> bool {
     let host = &world.machines[choice];
@@ -260,7 +261,7 @@ pub fn check_failure_causes(world: &World) -> Result<(), String> {
     }
 }
 
-/// Checks that no reboot, restart or rollout is reported as the failure of a tunnel.
+/// Checks that no reboot or restart is reported as the failure of a tunnel.
 pub fn check_tunnels(world: &World) -> Result<(), String> {
     for tunnel in &world.chassis.status_or_default().failed_tunnels {
         let is_real = world.machines.iter().any(|machine| {
@@ -302,7 +303,7 @@ fn is_forced_or_drained(machine: &Machine) -> bool {
     annotation.is_some_and(|value| value == PARK_FORCED) || !machine.chassis_node.keeps_rows()
 }
 
-/// Checks that the rollout and all drains have ended, and that no priority is left lowered.
+/// Checks that all moves and drains have ended, and that no priority is left lowered.
 pub fn check_converged(world: &World) -> Result<(), String> {
     for (index, machine) in world.machines.iter().enumerate() {
         let node = &machine.chassis_node;
@@ -317,16 +318,8 @@ pub fn check_converged(world: &World) -> Result<(), String> {
             && placement.port_move.is_none()
             && node.lifecycle().transfers.is_empty()
             && placement.failed_successors.is_empty();
-        let is_updated = machine.pods.len() == 1
-            && machine.pods[0].uid == world.pod_revision
-            && node.spec.current_update.is_none();
-        if node.phase() != phase || !is_idle || !is_updated || !is_working(machine) {
-            let state = (
-                node.phase(),
-                placement,
-                &node.spec.current_update,
-                machine.pods.len(),
-            );
+        if node.phase() != phase || !is_idle || !is_working(machine) {
+            let state = (node.phase(), placement);
             return Err(format!("node {index} has not converged: {state:?}"));
         }
     }

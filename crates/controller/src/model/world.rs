@@ -10,22 +10,16 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use ovn_chassis_api::conditions::{ConditionSpec, node as types, set_condition};
-use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::names::{PARK_ANNOTATION, PARK_FORCED};
 use ovn_chassis_api::{
-    OVNChassis, OVNChassisNode, ProbeState, ProbeStatus, StopRequest, UnreachablePeer, UpdateStep,
+    OVNChassis, OVNChassisNode, ProbeState, ProbeStatus, StopRequest, UnreachablePeer,
 };
-use ovn_chassis_controller::fixtures::{pod, time};
 use ovn_chassis_runtime::k8s::pods::{PodView, Unready};
 use serde_json::{from_value, json};
 
-use super::database::{Databases, NETWORK, UNUSED_NETWORK};
-use super::rollouts::machine::INITIAL;
-use crate::rollout::node::NodePod;
-use crate::rollout::update::PodAction;
+use super::database::{Databases, GATEWAYS, NETWORK, UNUSED_NETWORK, system_id};
+use crate::fixtures::{pod, time};
 
-/// The first nodes are the gateways.
-pub const GATEWAYS: usize = 5;
 pub const NODES: usize = 29;
 pub const FAR_NODE: usize = NODES - 1;
 pub const FOREIGN_CHASSIS: &str = "odd";
@@ -122,10 +116,6 @@ impl Request {
     };
 }
 
-pub fn system_id(node: usize) -> SystemId {
-    SystemId::new(format!("n{node:02}"))
-}
-
 /// One node: what is true of it, and its API objects.
 pub struct Machine {
     /// The second in which each current fault began, and the one in which it ends.
@@ -152,8 +142,10 @@ pub struct Machine {
     answers: (bool, i64),
     pub chassis_node: Arc<OVNChassisNode>,
     pub node: Arc<Node>,
-    /// Its `ovs` pods. The UID of each is the name of its revision. The first runs the daemons.
+    /// The first pod runs the daemons and the agent. A second one takes over if that is deleted.
     pub pods: Vec<PodView>,
+    /// Whether the controller has been told that a second pod is about to take over.
+    pub is_handover_announced: bool,
 }
 
 impl Machine {
@@ -172,12 +164,16 @@ impl Machine {
                     {"physicalNetwork": NETWORK, "bridge": "br-ex"},
                     {"physicalNetwork": UNUSED_NETWORK, "bridge": "br-2"},
                 ],
-                "ovnRemote": "tcp:192.0.2.1:6642",
+                "external": true,
             },
             "status": {"lifecycle": {"phase": "Active"}},
         });
         let labels = json!({"chassis": "true", "gateway": is_gateway.to_string()});
         let node = json!({"metadata": {"name": name, "labels": labels}, "spec": {}});
+        let pod = PodView {
+            component: "uid-of-a-daemon-set".to_owned(),
+            ..pod(&format!("ovn-{name}"), true, -1000)
+        };
 
         let mut machine = Self {
             faults: BTreeMap::new(),
@@ -195,7 +191,8 @@ impl Machine {
             answers: (true, -100),
             chassis_node: Arc::new(from_value(chassis_node).unwrap()),
             node: Arc::new(from_value(node).unwrap()),
-            pods: vec![pod(INITIAL, true, -1000)],
+            pods: vec![pod],
+            is_handover_announced: false,
         };
         machine.report(0);
         machine
@@ -234,39 +231,8 @@ impl Machine {
         !self.has(&[Fault::Power, Fault::Unreachable])
     }
 
-    /// Whether a rollout has told its new pod to take over.
     pub fn is_replacing_pod(&self) -> bool {
-        let mut update = self.chassis_node.spec.current_update.iter();
-        self.pods.len() > 1 && update.any(|update| update.step == UpdateStep::ReplacingOVS)
-    }
-
-    /// Returns its pods as a rollout sees them.
-    pub fn node_pods(&self) -> Vec<NodePod> {
-        let pods = self.pods.iter().map(|pod| NodePod {
-            name: pod.uid.clone(),
-            uid: pod.uid.clone(),
-            component: pod.component.clone(),
-            template: pod.uid.clone(),
-            is_replacement: pod.replacement,
-            is_terminating: pod.terminating,
-            is_ready: pod.ready && !self.has(&[Fault::Power]),
-            ..NodePod::default()
-        });
-        pods.collect()
-    }
-
-    /// Writes to its pods. `revision_name` is for a new replacement pod.
-    pub fn act(&mut self, action: &PodAction, revision_name: &str, second: i64) {
-        match action {
-            PodAction::CreateReplacement { .. } => self.pods.push(PodView {
-                replacement: true,
-                ..pod(revision_name, true, second)
-            }),
-            PodAction::Delete(name) if self.pods[0].uid == *name => self.pods[0].terminating = true,
-            PodAction::Delete(name) => self.pods.retain(|pod| pod.uid != *name),
-            PodAction::Adopt(_) => self.pods.iter_mut().for_each(|pod| pod.replacement = false),
-            PodAction::Ungate(_) => {}
-        }
+        self.pods.len() > 1 && self.is_handover_announced
     }
 
     /// Records a change, which the agent then reports.
@@ -484,8 +450,6 @@ impl Machine {
 pub struct World {
     pub second: i64,
     pub chassis: Arc<OVNChassis>,
-    /// The name of the desired pod revision.
-    pub pod_revision: String,
     pub machines: Vec<Machine>,
     pub databases: Databases,
     /// The second from which on the router answers probes.
@@ -501,6 +465,7 @@ pub struct World {
 impl Default for World {
     fn default() -> Self {
         let spec = json!({
+            "externalPods": {"selector": {"matchLabels": {"app": "ovn"}}},
             "nodeSelector": {"chassis": "true"},
             "gateway": {"nodeSelector": {"gateway": "true"}},
             "drain": {"onCordon": "MoveGateways"},
@@ -509,7 +474,6 @@ impl Default for World {
         Self {
             second: 0,
             chassis: Arc::new(from_value(chassis).unwrap()),
-            pod_revision: INITIAL.to_owned(),
             machines: (0..NODES).map(Machine::new).collect(),
             databases: Databases::default(),
             router_up_at: -100,
@@ -648,21 +612,11 @@ impl World {
         self.has_changed = true;
     }
 
-    /// Changes the template of the `ovs` pods.
-    pub fn start_rollout(&mut self) {
-        self.pod_revision = format!("pod-{}", self.second);
-        self.has_changed = true;
-    }
-
     /// Ends all faults and requests. Removed labels stay removed.
     pub fn repair(&mut self) {
         self.log(format_args!("repair"));
         self.router_up_at = self.router_up_at.min(self.second);
         self.flood_ends_at = 0;
-        if self.pod_revision != INITIAL {
-            // A fault may have stopped the rollout, or may be about to.
-            self.pod_revision += "-again";
-        }
         for node in 0..NODES {
             self.ask(node, Request::Release);
             for (_, end) in self.machines[node].faults.values_mut() {

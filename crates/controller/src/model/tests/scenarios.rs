@@ -5,9 +5,9 @@ use std::sync::Arc;
 use ovn_chassis_api::{NodePhase, ParkingCause};
 use rstest::rstest;
 
-use super::database::Databases;
-use super::world::{FAR_NODE, Fault, GATEWAYS, NODES, Request};
 use super::{Event, Simulation};
+use crate::model::database::GATEWAYS;
+use crate::model::world::{FAR_NODE, Fault, NODES, Request};
 
 /// Outlasts each of these histories.
 const FOREVER: i64 = 3600;
@@ -15,37 +15,14 @@ const FOREVER: i64 = 3600;
 const IDLE_WAIT_SECONDS: i64 = 120;
 
 impl Simulation {
-    pub fn wait(&mut self, seconds: i64) {
-        self.advance(seconds).unwrap();
-    }
-
     /// The host of the first port, whose gateways are the nodes 0 and 1.
     fn host(&self) -> Option<usize> {
         self.world.databases.ports[0].host
     }
 
-    pub fn phase(&self, node: usize) -> NodePhase {
-        self.world.machines[node].chassis_node.phase()
-    }
-
-    fn is_updated(&self, node: usize) -> bool {
-        self.world.machines[node].pods[0].uid == self.world.pod_revision
-    }
-
     fn failed_tunnels(&self) -> Vec<String> {
         let tunnels = self.world.chassis.status_or_default().failed_tunnels.iter();
         tunnels.map(|tunnel| tunnel.describe()).collect()
-    }
-
-    pub fn count_ports(&self, node: usize) -> usize {
-        let ports = self.world.databases.ports.iter();
-        ports.filter(|port| port.host == Some(node)).count()
-    }
-
-    pub fn with_ports(ports: &[&[usize]]) -> Self {
-        let mut simulation = Self::default();
-        simulation.world.databases = Databases::new(ports);
-        simulation
     }
 
     /// Node 0 has 100 ports, and their successor needs 45 seconds to become idle for each batch.
@@ -352,57 +329,6 @@ fn busy_switch_does_not_end_its_return() {
     assert_eq!(simulation.host(), Some(0));
 }
 
-/// Runs a rollout until the second gateway is moving its ports to the first, and returns both.
-fn roll_until_second_move() -> (Simulation, usize, usize) {
-    let mut simulation = Simulation::with_ports(&[&[0, 1][..], &[1, 0]].repeat(40));
-    simulation.wait(1);
-    simulation.apply(&Event::Rollout);
-    loop {
-        assert!(simulation.world.second < FOREVER);
-        simulation.wait(1);
-        for (first, second) in [(0, 1), (1, 0)] {
-            if simulation.is_updated(first) && simulation.phase(second) == NodePhase::MovingTraffic
-            {
-                return (simulation, first, second);
-            }
-        }
-    }
-}
-
-#[rstest]
-#[case::ovn_controller(Fault::Hung, 22)]
-#[case::switch(Fault::BusySwitch, 60)]
-fn busy_successor_does_not_reverse_the_move_of_a_rollout(
-    #[case] fault: Fault,
-    #[case] seconds: i64,
-) {
-    let (mut simulation, first, second) = roll_until_second_move();
-    simulation.apply(&Event::Fail(first, fault, seconds));
-    for _ in 0..seconds {
-        simulation.wait(1);
-        assert_eq!(simulation.phase(second), NodePhase::MovingTraffic);
-    }
-    simulation.wait(60);
-    assert!(simulation.is_updated(second));
-}
-
-#[rstest]
-#[case::long_stall(Fault::BusySwitch, 160)]
-#[case::uplink(Fault::Uplink, 30)]
-fn rollout_moves_all_ports_once_the_successor_has_recovered(
-    #[case] fault: Fault,
-    #[case] seconds: i64,
-) {
-    let (mut simulation, first, second) = roll_until_second_move();
-    simulation.apply(&Event::Fail(first, fault, seconds));
-    while simulation.world.machines[second].restarting_since.is_none() {
-        assert!(simulation.world.second < FOREVER, "the rollout has stopped");
-        simulation.wait(1);
-        let is_replacing_pod = simulation.world.machines[second].is_replacing_pod();
-        assert!(!is_replacing_pod || simulation.count_ports(second) == 0);
-    }
-}
-
 /// The second batch has one port for node 1, which is busy, and one for node 2, which is broken.
 #[test]
 fn each_successor_of_a_batch_has_its_own_timeout() {
@@ -590,59 +516,6 @@ fn probe_failure_remains_while_the_other_gateways_are_unreachable() {
 
     let gateway = &simulation.world.machines[0].chassis_node;
     assert_eq!(gateway.parking_cause(), Some(ParkingCause::Failure));
-}
-
-/// Node 1 stays parked with a port that only node 0 can take, minutes after its first move.
-#[test]
-fn later_move_waits_for_restarts_again() {
-    let history = [
-        (0, Event::Fail(0, Fault::Uplink, 70)),
-        (1, Event::Rollout),
-        (45, Event::Fail(4, Fault::Power, 4)),
-        (0, Event::Fail(0, Fault::Hung, 200)),
-        (10, Event::Ask(0, Request::Park)),
-        (2, Event::Ask(1, Request::Park)),
-        (20, Event::Lag(0, 1)),
-        (20, Event::Ask(4, Request::Park)),
-        (20, Event::Restart(1)),
-        (45, Event::Rollout),
-        (3, Event::Ask(0, Request::Release)),
-    ];
-    Simulation::default().run(&history).unwrap();
-}
-
-/// The move of node 1 is blocked when a port that has left it becomes unbound.
-#[test]
-fn blocked_move_still_redirects_an_unbound_port() {
-    let history = [
-        (10, Event::Rollout),
-        (45, Event::Fail(1, Fault::NoClaims, 4)),
-        (5, Event::Restart(2)),
-        (20, Event::Fail(0, Fault::Power, 25)),
-        (5, Event::Fail(1, Fault::Paused, 9)),
-    ];
-    Simulation::default().run(&history).unwrap();
-}
-
-/// Only node 0 has seen that node 4 claims nothing, and node 2 has to move one of the same ports.
-#[test]
-fn parked_gateways_agree_on_a_failed_successor() {
-    let history = [
-        (0, Event::Ask(2, Request::Park)),
-        (0, Event::Fail(3, Fault::Hung, 200)),
-        (0, Event::Fail(4, Fault::NoClaims, 600)),
-        (0, Event::Fail(0, Fault::Power, 4)),
-        (0, Event::Fail(1, Fault::Power, 9)),
-        (3, Event::Fail(2, Fault::Switch, 600)),
-        (45, Event::Restart(15)),
-        (5, Event::Ask(1, Request::RemoveLabel)),
-        (20, Event::Fail(0, Fault::NoFlows, 600)),
-        (45, Event::RouterDown(600)),
-        (5, Event::Rollout),
-        (1, Event::Ask(3, Request::ForcePark)),
-        (10, Event::Rollout),
-    ];
-    Simulation::default().run(&history).unwrap();
 }
 
 /// All gateways of port 2 have failed, and node 0 begins to restart.

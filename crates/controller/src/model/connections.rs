@@ -7,7 +7,8 @@ use ovn_chassis_api::{
     ConnectionTransfer, TransferAction, TransferEndpoint, TransferProblem, TransferResult,
 };
 
-use super::world::{GATEWAYS, MAX_LAG, World};
+use super::database::GATEWAYS;
+use super::world::{MAX_LAG, World};
 
 /// How long an agent tries to reach its peer.
 pub const CONNECT_SECONDS: i64 = 6;
