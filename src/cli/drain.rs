@@ -65,7 +65,7 @@ impl GatewayDrains {
             .iter()
             .filter_map(|view| view.chassis.status.as_ref())
             .flat_map(|status| &status.removed_nodes)
-            .filter(|node| node.gateway)
+            .filter(|node| node.was_gateway)
             .map(|node| now().duration_since(node.time.0))
             .min();
         let delay = match age_of_latest {

@@ -502,7 +502,7 @@ mod tests {
     #[test]
     fn changed_system_id_leaves_nothing_to_evacuate() {
         let reporting = |id: &str| {
-            let status = json!({"observed": {"systemID": id, "gateway": true}});
+            let status = json!({"observed": {"systemID": id, "gatewayFlag": true}});
             in_sidecar_mode(gateway().with_status(status))
         };
         reporting("id").check_identity().unwrap();

@@ -182,12 +182,12 @@ fn is_reached(desired: DesiredState, view: &NodeView, lifecycle: &Lifecycle) -> 
             let is_evacuated = record.gateway_evacuated && lifecycle.gateway_evacuated;
             let was_never_gateway = phase.is_in_service();
             let is_or_becomes_gateway =
-                record.gateway || spec.gateway || spec.role == Role::Gateway;
+                record.serves_as_gateway || spec.gateway_flag || spec.role == Role::Gateway;
             !is_or_becomes_gateway && (is_evacuated || was_never_gateway)
         }
         DesiredState::Gone => false,
         DesiredState::Ready(role) => {
-            let has_role = spec.role == role && spec.gateway == (role == Role::Gateway);
+            let has_role = spec.role == role && spec.gateway_flag == (role == Role::Gateway);
             let is_final_phase = match phase {
                 NodePhase::Active => true,
                 NodePhase::Parked => {

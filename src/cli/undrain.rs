@@ -58,7 +58,7 @@ async fn undrain_node(runner: &Runner, mut view: NodeView, gateway: bool) -> any
 
 /// Whether the node was drained as a gateway. The status loses this when the node rejoins.
 fn was_gateway(view: &NodeView) -> bool {
-    view.removal().is_some_and(|removal| removal.gateway)
+    view.removal().is_some_and(|removal| removal.was_gateway)
         || view.record().is_some_and(|record| record.gateway_evacuated)
 }
 

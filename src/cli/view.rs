@@ -121,7 +121,7 @@ impl NodeView {
 
     /// Whether the status lists the node as a gateway, which it does until it is evacuated.
     pub fn is_recorded_as_gateway(&self) -> bool {
-        self.record().is_some_and(|record| record.gateway)
+        self.record().is_some_and(|record| record.serves_as_gateway)
     }
 
     /// Whether a user has asked for the node to be parked.

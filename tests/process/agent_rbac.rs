@@ -259,7 +259,7 @@ fn assert_rbac_restricts_agent(fixture: &Fixture, agent: &KubeApi) {
     let namespace = &fixture.namespace;
     let node = &fixture.node;
 
-    let spec = json!({"spec": {"gateway": true}});
+    let spec = json!({"spec": {"gatewayFlag": true}});
     let labels = json!({"metadata": {"labels": {"x": "y"}}});
     assert_forbidden(agent.try_merge(OVN_CHASSIS_NODE, namespace, node, "", &spec));
     assert_forbidden(agent.try_merge(OVN_CHASSIS_NODE, namespace, node, "", &labels));
@@ -363,7 +363,7 @@ fn controller_has_least_privilege() {
 
     let drain = json!({"lifecycle": {"phase": "MovingTraffic"}});
     patch_status(&controller, namespace, node, &drain).unwrap();
-    let spec = json!({"spec": {"gateway": true}});
+    let spec = json!({"spec": {"gatewayFlag": true}});
     controller
         .try_merge(OVN_CHASSIS_NODE, namespace, node, "", &spec)
         .unwrap();

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use test_support::central::Topology;
 use test_support::kube_api::{JOB, Kind, RESOURCE_QUOTA};
 use test_support::poll_until;
-use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
+use test_support::world::{DEFAULT_TIMEOUT, World};
 
 use crate::cli::{assert_exit, spawn_in_namespace};
 use crate::gateways::{bind_port, wait_for_message};

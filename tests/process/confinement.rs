@@ -415,7 +415,11 @@ fn minimal_token_cannot_reach_the_nodes() {
         ),
         (NODE, "a", json!({"metadata": {"ownerReferences": [owner]}})),
         (NODE, "a", json!({"spec": {"unschedulable": true}})),
-        (OVN_CHASSIS, "c", json!({"spec": {"nodeSelector": {"all": "true"}}})),
+        (
+            OVN_CHASSIS,
+            "c",
+            json!({"spec": {"nodeSelector": {"all": "true"}}}),
+        ),
     ] {
         assert_forbidden(&patch.to_string(), merge(kind, name, patch));
     }

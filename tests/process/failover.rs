@@ -123,7 +123,7 @@ fn uplink_loss_fails_over_and_back() {
     wait_restored(&world, &a, &[9]);
     wait_for_message(&world, "over-a", &["hold-down is over"]);
     assert_eq!(
-        world.chassis_node("over-a").unwrap()["spec"]["gateway"],
+        world.chassis_node("over-a").unwrap()["spec"]["gatewayFlag"],
         true
     );
 }

@@ -146,7 +146,8 @@ impl Checker {
             return;
         }
         let status = &new["status"];
-        if status["lifecycle"]["phase"] == "RemovingRows" && is_gateway(&status["observed"]) {
+        let has_flag = status["observed"]["gatewayFlag"] == true;
+        if status["lifecycle"]["phase"] == "RemovingRows" && has_flag {
             self.timed_out.insert(node.to_owned());
         }
         let hashes = self.drain_hashes.entry(node.to_owned()).or_default();

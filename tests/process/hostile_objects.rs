@@ -274,7 +274,7 @@ fn values_of_a_later_release_stop_nothing_else() {
     // The later controller writes its values. The agent changes nothing, and says why.
     world.controllers[0].terminate(DEFAULT_TIMEOUT);
     let namespace = world.namespace.clone();
-    let spec = json!({"spec": {"role": "Later", "encapType": "later", "gateway": true}});
+    let spec = json!({"spec": {"role": "Later", "encapType": "later", "gatewayFlag": true}});
     poll_until("the new CRD to be served", DEFAULT_TIMEOUT, || {
         let kube = &world.kube;
         kube.try_merge(OVN_CHASSIS_NODE, &namespace, node, "", &spec)

@@ -56,7 +56,7 @@ pub async fn simulate_agents(kube: KubeApi, namespace: String) {
 /// Returns the status of a healthy agent that has applied the spec of `chassis_node`.
 pub fn applied_status(chassis_node: &Value) -> Value {
     let spec = &chassis_node["spec"];
-    let mut observed = json!({"gateway": spec["gateway"]});
+    let mut observed = json!({"gatewayFlag": spec["gatewayFlag"]});
     if spec["systemID"].is_string() {
         observed["systemID"] = spec["systemID"].clone();
     } else if spec["external"] == true {

@@ -66,7 +66,7 @@ fn selector_edit_needs_confirmation() {
     world.wait_removed(unlabeled);
     wait_for_reason(&world, gateway, "Active", "RemovalBlocked");
     assert_eq!(
-        world.chassis_node(gateway).unwrap()["spec"]["gateway"],
+        world.chassis_node(gateway).unwrap()["spec"]["gatewayFlag"],
         true
     );
 

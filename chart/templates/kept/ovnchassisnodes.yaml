@@ -281,10 +281,6 @@ spec:
                   type: string
                 description: Additional `external_ids`.
                 type: object
-              gateway:
-                default: false
-                description: Whether to set `enable-chassis-as-gw`.
-                type: boolean
               gatewayCMSOptions:
                 description: |-
                   Further entries for `ovn-cms-options` while the node is a gateway. They override
@@ -293,6 +289,10 @@ spec:
                   type: string
                 maxItems: 16
                 type: array
+              gatewayFlag:
+                default: false
+                description: Whether to set `enable-chassis-as-gw`.
+                type: boolean
               generateChassisMACs:
                 description: Whether to derive `ovn-chassis-mac-mappings` from the system-id.
                 type: boolean
@@ -1035,7 +1035,7 @@ spec:
                     description: The value of `ovn-encap-type`.
                     maxLength: 4096
                     type: string
-                  gateway:
+                  gatewayFlag:
                     description: Whether `ovn-cms-options` contains `enable-chassis-as-gw`.
                     type: boolean
                   hostname:

@@ -59,7 +59,7 @@ pub fn node(changes: &[&str], failed: &[&str]) -> OVNChassisNode {
             "chassisName": "c",
             "nodeName": "n",
             "role": "Gateway",
-            "gateway": true,
+            "gatewayFlag": true,
             "bridgeMappings": [
                 {"physicalNetwork": "a", "bridge": "br-a", "interface": "eth1"},
                 {"physicalNetwork": "b", "bridge": "br-b"},

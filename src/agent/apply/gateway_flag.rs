@@ -1,6 +1,6 @@
 //! Plans the only setting of sidecar mode: `enable-chassis-as-gw` in `ovn-cms-options`. Pure.
 //!
-//! The flag is set while `spec.gateway` is true, and removed once a drain has moved the node's
+//! The flag is set while `spec.gatewayFlag` is true, and removed once a drain has moved the node's
 //! traffic. Otherwise it is left alone, because the CMS would reschedule the ports of a node that
 //! loses it.
 
@@ -41,7 +41,7 @@ pub fn plan_gateway_flag(snapshot: &Snapshot, history: &ApplyHistory) -> Plan {
 
 /// Returns whether the flag must be set, or `None` if it stays as it is.
 fn desired_flag(node: &OVNChassisNode) -> Option<bool> {
-    if node.spec.gateway {
+    if node.spec.gateway_flag {
         return Some(true);
     }
     node.phase().forbids_gateway_flag().then_some(false)
@@ -171,7 +171,7 @@ mod tests {
         #[case] expected: Option<&str>,
     ) {
         let mappings = json!([{"physicalNetwork": "physnet1", "bridge": "br-ex"}]);
-        let spec = json!({"gateway": gateway, "bridgeMappings": mappings});
+        let spec = json!({"gatewayFlag": gateway, "bridgeMappings": mappings});
         let external_ids = [("system-id", "id"), ("ovn-cms-options", options)];
         let plan = plan_gateway_flag(&snapshot(spec, phase, &external_ids), &Default::default());
 
@@ -186,7 +186,7 @@ mod tests {
     #[case::missing(&[], "is not set")]
     #[case::changed(&[("system-id", "other")], "from id to other")]
     fn needs_the_known_system_id(#[case] external_ids: &[(&str, &str)], #[case] text: &str) {
-        let snapshot = snapshot(json!({"gateway": true}), "Active", external_ids);
+        let snapshot = snapshot(json!({"gatewayFlag": true}), "Active", external_ids);
         let plan = plan_gateway_flag(&snapshot, &Default::default());
         assert!(plan.change.is_empty() && !plan.applied.status);
         assert!(

@@ -167,7 +167,8 @@ fn observed_settings(database: &LocalDatabase, system_id_file: Option<&str>) -> 
             .filter(|id| !id.is_empty())
             .or(system_id_file)
             .map(str::to_owned),
-        gateway: cms_options.is_some_and(|options| Setting::Gateway.find_token(options).is_some()),
+        gateway_flag: cms_options
+            .is_some_and(|options| Setting::Gateway.find_token(options).is_some()),
         hostname: database.external_ids.get("hostname").cloned(),
         ovn_remote: database.external_ids.get("ovn-remote").cloned(),
         encap_type: database.external_ids.get("ovn-encap-type").cloned(),

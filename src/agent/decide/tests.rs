@@ -257,7 +257,7 @@ fn outage_keeps_last_status() {
 fn pending_change_is_not_applied() {
     let mut case = Inputs::applied();
     case.commit(&decide_sidecar(&case));
-    case.spec_mut().gateway = true;
+    case.spec_mut().gateway_flag = true;
     case.spec_mut().config_hash = "h2".into();
     assert_eq!(case.writes(), vec!["ovn-cms-options".to_owned()]);
     assert!(!decide_sidecar(&case).is_repair);
@@ -270,11 +270,11 @@ fn pending_change_is_not_applied() {
 #[test]
 fn override_keeps_the_flag_from_taking_effect() {
     let mut case = Inputs::applied();
-    case.spec_mut().gateway = true;
+    case.spec_mut().gateway_flag = true;
     case.set("ovn-cms-options", "enable-chassis-as-gw");
     case.set("ovn-cms-options-id-a", "rack=1");
     assert!(
-        !case.status().observed.unwrap().gateway,
+        !case.status().observed.unwrap().gateway_flag,
         "ovn-controller prefers the key of its chassis"
     );
     assert!(case.writes().is_empty());

@@ -222,7 +222,7 @@ fn agent_works_without_controller() {
             "chassisName": world.chassis,
             "nodeName": node,
             "systemID": "alone-id",
-            "gateway": true,
+            "gatewayFlag": true,
             "ovnRemote": remote,
             "configHash": CONFIG_HASH,
             "remoteProbeIntervalMs": 7000,

@@ -77,8 +77,8 @@ pub struct NodeRecord {
     pub system_id: Option<String>,
     /// Whether the node is a gateway according to its last applied settings. Remains true until the
     /// databases confirm that it is drained.
-    #[serde(default, skip_serializing_if = "is_false")]
-    pub gateway: bool,
+    #[serde(rename = "gateway", default, skip_serializing_if = "is_false")]
+    pub serves_as_gateway: bool,
     /// Hash of the settings that the node last applied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub config_hash: Option<String>,
@@ -158,8 +158,8 @@ pub struct RemovedNode {
     /// Time at which the rows were deleted.
     pub time: Time,
     /// Whether the node was drained as a gateway before it left.
-    #[serde(default, skip_serializing_if = "is_false")]
-    pub gateway: bool,
+    #[serde(rename = "gateway", default, skip_serializing_if = "is_false")]
+    pub was_gateway: bool,
     /// Whether it left as a gateway or with workloads. For an hour, the next such node then needs a
     /// confirmation to leave.
     #[serde(default, skip_serializing_if = "is_false")]

@@ -143,7 +143,7 @@ pub struct OVNChassisNodeSpec {
     pub removal_time: Option<Time>,
     /// Whether to set `enable-chassis-as-gw`.
     #[serde(default)]
-    pub gateway: bool,
+    pub gateway_flag: bool,
     /// The Node's `status.nodeInfo.systemUUID`. Identifies a machine that rejoins under another
     /// name.
     pub machine: Option<String>,
@@ -279,12 +279,12 @@ impl OVNChassisNode {
     /// that role, as the host of an external port may.
     pub fn may_host_ports(&self) -> bool {
         let has_rows = self.lifecycle().placement.has_gateway_rows;
-        self.spec.gateway || (has_rows && !self.phase().forbids_gateway_flag())
+        self.spec.gateway_flag || (has_rows && !self.phase().forbids_gateway_flag())
     }
 
     /// Whether its gateway rows, if it has any, stay. Otherwise a drain removes them.
     pub fn keeps_rows(&self) -> bool {
-        let is_or_was_gateway = self.spec.gateway || self.phase().forbids_gateway_flag();
+        let is_or_was_gateway = self.spec.gateway_flag || self.phase().forbids_gateway_flag();
         self.spec.role.keeps_rows(is_or_was_gateway)
     }
 
@@ -334,7 +334,8 @@ impl OVNChassisNode {
 
     /// Whether the agent found `enable-chassis-as-gw` on the node.
     pub fn has_gateway_flag(&self) -> bool {
-        self.observed().is_some_and(|observed| observed.gateway)
+        self.observed()
+            .is_some_and(|observed| observed.gateway_flag)
     }
 
     /// Whether the agent has applied settings with the current hash.
@@ -636,7 +637,7 @@ pub struct ObservedSettings {
     pub system_id: Option<String>,
     /// Whether `ovn-cms-options` contains `enable-chassis-as-gw`.
     #[serde(default, skip_serializing_if = "is_false")]
-    pub gateway: bool,
+    pub gateway_flag: bool,
     /// The value of `hostname`.
     pub hostname: Option<String>,
     /// The value of `ovn-remote`.

@@ -125,7 +125,7 @@ async fn create_chassis_node(
 ) -> Result<()> {
     let name = node.name_any();
     let previous = chassis.node_record(&name).cloned().unwrap_or_default();
-    let previous_role = if previous.gateway {
+    let previous_role = if previous.serves_as_gateway {
         Role::Gateway
     } else {
         Role::Chassis

@@ -62,7 +62,7 @@ pub async fn reset_unreadable_field(ctx: &Context, chassis_node: &OVNChassisNode
     for path in unreadable_fields(chassis_node).paths() {
         let patch = match path.split_once('.') {
             // Only the chassis reconciler removes a role.
-            Some(("spec", "role")) if chassis_node.spec.gateway => {
+            Some(("spec", "role")) if chassis_node.spec.gateway_flag => {
                 json!({ "spec": { "role": Role::Gateway } })
             }
             Some(("spec", name)) => json!({ "spec": { name: json!(chassis_node.spec).get(name) } }),

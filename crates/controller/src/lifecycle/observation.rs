@@ -225,11 +225,12 @@ impl ObservedNode {
         let is_adopted_gateway = self.phase.is_in_service()
             && chassis_node.has_gateway_flag()
             && self.facts.gateway_rows == GatewayRows::Present;
-        let is_reported_gateway = entry.is_some_and(|entry| entry.gateway);
+        let is_reported_gateway = entry.is_some_and(|entry| entry.serves_as_gateway);
 
         let facts = &mut self.facts;
         facts.role = spec.role;
-        facts.is_gateway = spec.gateway || (leaves && is_adopted_gateway) || is_reported_gateway;
+        facts.needs_evacuation =
+            spec.gateway_flag || (leaves && is_adopted_gateway) || is_reported_gateway;
         facts.is_applied =
             is_applied(chassis_node) || (is_clearing_flag && has_cleared_flag(chassis_node));
         facts.is_status_current = is_record_current(chassis_node, entry);
@@ -312,9 +313,9 @@ fn has_cleared_flag(chassis_node: &OVNChassisNode) -> bool {
         .is_some_and(|applied| applied.observed_generation == chassis_node.metadata.generation);
     let is_cleared = chassis_node
         .observed()
-        .is_some_and(|observed| !observed.gateway);
+        .is_some_and(|observed| !observed.gateway_flag);
 
-    is_current && !chassis_node.spec.gateway && is_cleared
+    is_current && !chassis_node.spec.gateway_flag && is_cleared
 }
 
 /// Returns the Jobs of this controller that have the node's Job names.

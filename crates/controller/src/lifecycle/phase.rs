@@ -47,9 +47,10 @@ pub struct Facts {
     pub role: Role,
     /// The node must not host gateway traffic for now: see [`crate::gateway::parking`].
     pub must_park: bool,
-    /// The node is a gateway according to its spec or the OVNChassis status, or it leaves and was
-    /// a gateway before this controller adopted it.
-    pub is_gateway: bool,
+    /// The node has to be evacuated before it can do without the gateway role. Its spec has the
+    /// gateway flag, the OVNChassis status lists it as a gateway, or it leaves and was a gateway
+    /// before this controller adopted it.
+    pub needs_evacuation: bool,
     /// The agent has applied the settings of this phase (see [`wants_gateway_flag`]).
     pub is_applied: bool,
     /// The node leaves and is no longer waited for: its Node is deleted, or its agent does not
@@ -124,11 +125,11 @@ pub fn next(phase: Phase, facts: &Facts) -> Next {
 
     let leaves = facts.role == Role::None;
     let stays_gateway = facts.role == Role::Gateway;
-    let keeps_rows = facts.role.keeps_rows(facts.is_gateway);
+    let keeps_rows = facts.role.keeps_rows(facts.needs_evacuation);
     let keeps_traffic = keeps_rows && !facts.must_park;
 
     match phase {
-        Pending | Active if facts.is_gateway && !keeps_traffic => Enter(MovingTraffic),
+        Pending | Active if facts.needs_evacuation && !keeps_traffic => Enter(MovingTraffic),
         Pending | Active if facts.must_park && facts.gateway_rows == Present => {
             Enter(MovingTraffic)
         }
@@ -224,7 +225,7 @@ pub fn wants_gateway_flag(phase: Phase, facts: &Facts) -> bool {
     // Only `ClearingFlag` removes the flag. It is set again only after the status has cleared
     // `gatewayEvacuated`.
     let becomes_gateway = facts.role == Role::Gateway && !facts.is_reported_evacuated;
-    !phase.forbids_gateway_flag() && (facts.is_gateway || becomes_gateway)
+    !phase.forbids_gateway_flag() && (facts.needs_evacuation || becomes_gateway)
 }
 
 #[cfg(test)]

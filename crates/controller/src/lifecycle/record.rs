@@ -10,7 +10,7 @@ const MAX_HASH_BYTES: usize = 1024;
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub struct DrainState<'a> {
     name: &'a str,
-    gateway: bool,
+    serves_as_gateway: bool,
     gateway_evacuated: bool,
     leaving: bool,
 }
@@ -19,7 +19,7 @@ impl<'a> From<&'a NodeRecord> for DrainState<'a> {
     fn from(record: &'a NodeRecord) -> Self {
         Self {
             name: &record.name,
-            gateway: record.gateway,
+            serves_as_gateway: record.serves_as_gateway,
             gateway_evacuated: record.gateway_evacuated,
             leaving: record.leaving,
         }
@@ -36,9 +36,9 @@ pub fn render_record(node: &OVNChassisNode, stored: Option<&NodeRecord>) -> Opti
     // A node that only hosts external ports also passes through `MovingTraffic`. It must not be
     // recorded as a gateway because of that.
     let is_giving_up_ports =
-        phase.is_giving_up_ports() && (node.spec.gateway || phase != NodePhase::MovingTraffic);
-    let is_gateway = (node.spec.gateway && node.has_gateway_flag()) || is_giving_up_ports;
-    let was_gateway = stored.is_some_and(|record| record.gateway);
+        phase.is_giving_up_ports() && (node.spec.gateway_flag || phase != NodePhase::MovingTraffic);
+    let is_gateway = (node.spec.gateway_flag && node.has_gateway_flag()) || is_giving_up_ports;
+    let was_gateway = stored.is_some_and(|record| record.serves_as_gateway);
     let gateway_evacuated = node.lifecycle().gateway_evacuated;
     let status = node.status.as_ref();
     let applied_hash = status.and_then(|status| status.applied_hash.as_ref());
@@ -47,7 +47,7 @@ pub fn render_record(node: &OVNChassisNode, stored: Option<&NodeRecord>) -> Opti
         name: node.spec.node_name.clone(),
         system_id: node.spec.system_id.clone(),
         // This stays true until the evacuation is confirmed, so both fields change in one write.
-        gateway: !gateway_evacuated && (is_gateway || was_gateway),
+        serves_as_gateway: !gateway_evacuated && (is_gateway || was_gateway),
         config_hash: applied_hash.map(|hash| truncate_text(hash, MAX_HASH_BYTES)),
         gateway_evacuated,
         leaving: node.spec.role == Role::None,

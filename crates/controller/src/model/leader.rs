@@ -244,7 +244,7 @@ impl Leader {
         let northbound = &world.databases.northbound.index;
         let mut facts = Facts {
             role: chassis_node.spec.role,
-            is_gateway: chassis_node.spec.gateway,
+            needs_evacuation: chassis_node.spec.gateway_flag,
             is_applied: world.machines[index].can_report(),
             is_status_current: true,
             is_confirmed: state.is_confirmed,
@@ -260,10 +260,10 @@ impl Leader {
         let phase = chassis_node.phase();
         let wants_flag = phase::wants_gateway_flag(phase, &facts);
         // The status of the OVNChassis keeps a node a gateway until it is evacuated.
-        facts.is_gateway |= phase.is_giving_up_ports() && !chassis_node.keeps_rows();
-        if wants_flag != chassis_node.spec.gateway {
+        facts.needs_evacuation |= phase.is_giving_up_ports() && !chassis_node.keeps_rows();
+        if wants_flag != chassis_node.spec.gateway_flag {
             let machine = &mut world.machines[index];
-            Arc::make_mut(&mut machine.chassis_node).spec.gateway = wants_flag;
+            Arc::make_mut(&mut machine.chassis_node).spec.gateway_flag = wants_flag;
             world.has_changed = true;
             return Ok(());
         }

@@ -159,7 +159,7 @@ impl Machine {
                 "nodeName": name,
                 "systemID": name,
                 "role": if is_gateway { "Gateway" } else { "Chassis" },
-                "gateway": is_gateway,
+                "gatewayFlag": is_gateway,
                 "bridgeMappings": [
                     {"physicalNetwork": NETWORK, "bridge": "br-ex"},
                     {"physicalNetwork": UNUSED_NETWORK, "bridge": "br-2"},

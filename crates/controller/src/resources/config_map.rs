@@ -104,7 +104,7 @@ fn node_entry(node: &OVNChassisNodeSpec) -> String {
     format!(
         "SYSTEM_ID={}\nGATEWAY={}\nBRIDGE_MAPPINGS={}\nENCAP_TYPE={}\n{}",
         node.system_id.as_deref().unwrap_or_default(),
-        node.gateway,
+        node.gateway_flag,
         mappings.join(","),
         node.settings.encap_type,
         if node.role == Role::None {
@@ -126,7 +126,7 @@ mod tests {
             "chassisName": "c",
             "nodeName": name,
             "systemID": "id-1",
-            "gateway": true,
+            "gatewayFlag": true,
             "bridgeMappings": [
                 {"physicalNetwork": "public", "bridge": "br-ex"},
                 {"physicalNetwork": "storage", "bridge": "br-st"},

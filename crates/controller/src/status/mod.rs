@@ -119,7 +119,7 @@ pub fn removed_nodes(
             name: name.clone(),
             system_id: system_id.clone(),
             time: Time(now),
-            gateway: node.lifecycle().gateway_evacuated,
+            was_gateway: node.lifecycle().gateway_evacuated,
             in_use: guard::has_recent_removal(node, now),
             returned: None,
         });

@@ -128,7 +128,7 @@ fn is_pending(facts: &ChassisFacts<'_>, node: &OVNChassisNode) -> bool {
 
     let is_new = node.phase() == NodePhase::Pending || !health.has_run;
     let are_daemons_ready = [health.ovs, health.controller] == [DaemonState::Ready; 2];
-    let has_selected_role = node.spec.gateway == (node.spec.role == Role::Gateway)
+    let has_selected_role = node.spec.gateway_flag == (node.spec.role == Role::Gateway)
         && node.spec.blocked_removal.is_none();
     let is_up_to_date = are_daemons_ready && node.has_current_settings() && has_selected_role;
     is_new || (is_running && !is_up_to_date)
@@ -144,15 +144,15 @@ mod tests {
     use crate::health::assess;
 
     #[rstest]
-    #[case::gateway(json!({"role": "Gateway", "gateway": true}), false)]
+    #[case::gateway(json!({"role": "Gateway", "gatewayFlag": true}), false)]
     #[case::compute_node(json!({"role": "Chassis"}), false)]
     #[case::new_gateway(json!({"role": "Gateway"}), true)]
-    #[case::draining_gateway(json!({"role": "Chassis", "gateway": true}), true)]
+    #[case::draining_gateway(json!({"role": "Chassis", "gatewayFlag": true}), true)]
     #[case::leaving_node(json!({"role": "None"}), true)]
     #[case::last_gateway(
         json!({
             "role": "Gateway",
-            "gateway": true,
+            "gatewayFlag": true,
             "blockedRemoval": {"reason": "LastGateway", "message": ""},
         }),
         true

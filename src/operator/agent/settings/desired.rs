@@ -149,7 +149,7 @@ pub fn desired_settings(
         .into_iter()
         .map(|(key, value)| (Setting::ExternalId(key.to_owned()), value))
         .collect();
-    desired.insert(Setting::Gateway, spec.gateway.then(String::new));
+    desired.insert(Setting::Gateway, spec.gateway_flag.then(String::new));
     Ok(desired)
 }
 

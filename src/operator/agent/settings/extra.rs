@@ -45,7 +45,7 @@ pub fn extra_settings(spec: &OVNChassisNodeSpec) -> BTreeMap<Setting, String> {
         settings.insert(Setting::AvailabilityZones, zones);
     }
     let gateway_options = spec.settings.gateway_cms_options.iter();
-    let gateway_options = gateway_options.filter(|_| spec.gateway);
+    let gateway_options = gateway_options.filter(|_| spec.gateway_flag);
     for token in spec.settings.cms_options.iter().chain(gateway_options) {
         let name = option_name(token).to_owned();
         settings.insert(Setting::CmsOption(name), token.clone());

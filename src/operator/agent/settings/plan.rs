@@ -105,8 +105,9 @@ pub fn plan_settings(inputs: &SettingsInputs<'_>) -> SettingsPlan {
         .filter(|record| record.is_valid(uid, database));
     let is_managed = previous.is_some_and(|record| record.manages(database));
     let mut record = plan_record(inputs, previous, database);
-    let loses_gateway_flag =
-        Setting::Gateway.find(database).is_some() && !spec.gateway && !record.keeps_gateway_flag;
+    let loses_gateway_flag = Setting::Gateway.find(database).is_some()
+        && !spec.gateway_flag
+        && !record.keeps_gateway_flag;
     let is_draining = is_leaving || loses_gateway_flag;
 
     let desired = plan_encap_ip(inputs, database, is_draining)

@@ -71,7 +71,7 @@ impl Record {
         let mut next = previous.cloned().unwrap_or_default();
         next.owned = find_owned_settings(managing, database, spec);
 
-        if spec.gateway || spec.role == Role::None {
+        if spec.gateway_flag || spec.role == Role::None {
             next.keeps_gateway_flag = false;
         } else if managing.is_none() && Setting::Gateway.find(database).is_some() {
             next.keeps_gateway_flag = true;
@@ -299,7 +299,7 @@ mod tests {
         assert!(first.keeps_gateway_flag);
         assert!(Record::next(Some(&first), &flagged, &spec()).keeps_gateway_flag);
         let gateway = OVNChassisNodeSpec {
-            gateway: true,
+            gateway_flag: true,
             ..spec()
         };
         for changed in [
@@ -331,7 +331,7 @@ mod tests {
         let one = database("1", &[("ovn-cms-options", "enable-chassis-as-gw")]);
         let two = database("2", &[]);
         let gateway = OVNChassisNodeSpec {
-            gateway: true,
+            gateway_flag: true,
             ..spec()
         };
         let record = Record::next(None, &one, &gateway);

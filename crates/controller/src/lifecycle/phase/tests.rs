@@ -107,7 +107,7 @@ impl Model {
 
     fn observe(&mut self) {
         let facts = &mut self.facts;
-        facts.is_gateway = self.flag_in_spec || self.flag_on_node;
+        facts.needs_evacuation = self.flag_in_spec || self.flag_on_node;
         facts.is_applied = self.flag_in_spec == self.flag_on_node && facts.pods > Some(0);
 
         let is_returning = self.phase == Phase::Returning;

@@ -137,7 +137,7 @@ impl Machine {
         let mut chassis_node = node(&[], &[]);
         let role = if is_gateway { "Gateway" } else { "Chassis" };
         let spec =
-            json!({"chassisName": "c", "nodeName": name, "role": role, "gateway": is_gateway});
+            json!({"chassisName": "c", "nodeName": name, "role": role, "gatewayFlag": is_gateway});
         chassis_node.spec = from_value(spec).unwrap();
         chassis_node.spec.settings = settings_named(INITIAL);
         let status = chassis_node.status.as_mut().unwrap();
@@ -198,7 +198,7 @@ impl Machine {
     }
 
     pub fn is_gateway(&self) -> bool {
-        self.chassis_node.spec.gateway
+        self.chassis_node.spec.gateway_flag
     }
 
     /// The revisions of its two running daemons and of its settings, and since when it has them.
