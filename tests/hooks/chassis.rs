@@ -1,223 +1,33 @@
 //! Restarts of `ovn-controller`, as seen from a real Southbound database.
 
-use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use rstest::rstest;
 
-use test_support::binaries;
-use test_support::timers::Timer;
+use crate::containers::{pre_stop, start_controller, start_database, start_switch};
+use crate::node::{CONTROLLER, Node, wait_until};
+use crate::southbound::Southbound;
 
-use super::node::{CONTROLLER, Container, Node, OVSDB, VSWITCHD, kill_process, run, wait_until};
+#[rstest]
+#[case::pre_stop_hook(true)]
+#[case::only_sigterm(false)]
+fn stop_keeps_the_chassis_row(#[case] has_hook: bool) {
+    let node = Node::new();
+    let southbound = Southbound::start(&node);
+    let _database = start_database(&node);
+    node.configure(&southbound.remote());
+    let _switch = start_switch(&node, "exec SWITCH", &[]);
+    let mut rows = Vec::new();
 
-struct Southbound {
-    server: Child,
-    socket: PathBuf,
-}
+    for _ in 0..2 {
+        let mut container = start_controller(&node);
+        container.wait_for_log("sb.sock: connected");
+        wait_until("the node registers", || !southbound.chassis().is_empty());
+        rows.push(southbound.chassis());
 
-impl Southbound {
-    fn start(node: &Node) -> Self {
-        let file = node.path("sb.db");
-        let socket = node.path("sb.sock");
-        let schema = &binaries::schema("ovn-sb");
-        run(Command::new("ovsdb-tool")
-            .arg("create")
-            .arg(&file)
-            .arg(schema));
-
-        let server = Command::new("ovsdb-server")
-            .arg(&file)
-            .arg(format!("--remote=punix:{}", socket.display()))
-            .args(["--unixctl=none", "-vsyslog:off", "-vconsole:off"])
-            .stdin(Stdio::null())
-            .spawn()
-            .unwrap();
-        let southbound = Self { server, socket };
-        wait_until("the Southbound answers", || {
-            southbound.try_sbctl(&["init"]).is_some()
-        });
-        southbound
+        if has_hook {
+            pre_stop(&node, CONTROLLER);
+        }
+        assert_eq!(container.terminate(), 0);
+        assert_eq!(node.pid(CONTROLLER), None);
+        assert_eq!(southbound.chassis(), rows[0]);
     }
-
-    fn try_sbctl(&self, arguments: &[&str]) -> Option<String> {
-        let db = format!("--db=unix:{}", self.socket.display());
-        let output = Command::new("ovn-sbctl")
-            .args([&db, "--timeout=5"])
-            .args(arguments)
-            .output()
-            .unwrap();
-        output
-            .status
-            .success()
-            .then(|| String::from_utf8(output.stdout).unwrap().trim().to_owned())
-    }
-
-    /// Returns the UUID of the node's Chassis row.
-    fn chassis(&self) -> String {
-        self.try_sbctl(&["--bare", "--columns=_uuid", "find", "chassis", "name=id-1"])
-            .unwrap()
-    }
-}
-
-impl Drop for Southbound {
-    fn drop(&mut self) {
-        let _ = self.server.kill();
-        let _ = self.server.wait();
-    }
-}
-
-#[test]
-fn rollout_keeps_the_chassis_row() {
-    let node = Node::new();
-    let southbound = Southbound::start(&node);
-    let old = node.pod("pod-a");
-    let _ovs = [old.start(OVSDB), old.start(VSWITCHD)];
-    let mut container = old.start(CONTROLLER);
-    node.configure(&format!("unix:{}", southbound.socket.display()));
-    wait_until("the node registers", || !southbound.chassis().is_empty());
-    old.wait_until_ready(CONTROLLER);
-    old.wait_until_ready(VSWITCHD);
-    let row = southbound.chassis();
-    let before = node.pids();
-
-    let new = node.pod("pod-b");
-    let _replacement = new.start(CONTROLLER);
-    let hook = old.pre_stop(CONTROLLER);
-    assert_eq!(hook.code, 0, "{}", hook.text);
-    assert_eq!(container.terminate(), 0);
-    new.wait_until_ready(CONTROLLER);
-    assert_eq!(node.holder("ovn-controller"), "pod-b");
-    assert_eq!(southbound.chassis(), row);
-
-    // The ovs DaemonSet has its own node lock, so its daemons keep running.
-    assert_eq!(node.pids()[..2], before[..2]);
-    assert_ne!(node.pids()[2], before[2]);
-
-    // The row also stays if no new pod starts.
-    let mut last = new.start(CONTROLLER);
-    assert_eq!(new.pre_stop(CONTROLLER).code, 0);
-    assert_eq!(southbound.chassis(), row);
-    last.terminate();
-}
-
-#[test]
-fn sigterm_keeps_the_chassis_row() {
-    let node = Node::new();
-    let southbound = Southbound::start(&node);
-    let pod = node.pod("pod-a");
-    let _ovs = [pod.start(OVSDB), pod.start(VSWITCHD)];
-    let mut container = pod.start(CONTROLLER);
-    node.configure(&format!("unix:{}", southbound.socket.display()));
-    wait_until("the node registers", || !southbound.chassis().is_empty());
-    pod.wait_until_ready(CONTROLLER);
-    let row = southbound.chassis();
-    assert_eq!(container.terminate(), 0);
-    assert_eq!(node.pid(CONTROLLER), None);
-    assert_eq!(southbound.chassis(), row);
-    assert_eq!(node.holder("ovn-controller"), "");
-}
-
-fn is_suspended(node: &Node) -> bool {
-    let pid = node.pid(CONTROLLER).unwrap();
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
-    stat.contains(") T ")
-}
-
-/// Starts all daemons, stops those of Open vSwitch, and returns the container of `ovn-controller`.
-fn lose_open_vswitch(node: &Node, southbound: &Southbound, suspension_ms: u64) -> Container {
-    let pod = node.pod("pod-a");
-    let _ovs = [pod.start(OVSDB), pod.start(VSWITCHD)];
-    node.configure(&format!("unix:{}", southbound.socket.display()));
-    // A switch that starts after `br-int` was created would cause a suspension of its own.
-    pod.wait_until_ready(VSWITCHD);
-    let timer = Timer::new("SUSPENSION_TIMEOUT", suspension_ms);
-    let controller = pod.start_with_timers(CONTROLLER, &[timer]);
-    controller.wait_for_log("br-int.mgmt: connected");
-    wait_until("the node registers", || !southbound.chassis().is_empty());
-
-    // No agent runs, so the test reports that ovn-controller has started.
-    std::fs::write(node.path("run/ovn-controller.restart"), "").unwrap();
-    for daemon in [VSWITCHD, OVSDB] {
-        assert_eq!(pod.pre_stop(daemon).code, 0);
-    }
-    controller.wait_for_log("suspended until");
-
-    let log = controller.log();
-    let (before, _) = log.split_once("suspended until").unwrap();
-    assert!(
-        before.contains("db.sock: connection "),
-        "it must lose the database first:\n{log}"
-    );
-    controller
-}
-
-#[test]
-fn controller_is_suspended_until_the_bridges_are_back() {
-    let node = Node::new();
-    let southbound = Southbound::start(&node);
-    let controller = lose_open_vswitch(&node, &southbound, 600_000);
-    wait_until("it has stopped", || is_suspended(&node));
-    let before = controller.log().len();
-
-    let new = node.pod("pod-b");
-    let _ovs = [new.start(OVSDB), new.start(VSWITCHD)];
-    wait_until("it reconnects", || {
-        controller.log()[before..].contains("br-int.mgmt: connected")
-    });
-    let log = controller.log();
-    assert!(!log[before..].contains("connection failed"), "{log}");
-}
-
-#[test]
-fn controller_continues_without_a_new_switch() {
-    let node = Node::new();
-    let southbound = Southbound::start(&node);
-    let controller = lose_open_vswitch(&node, &southbound, 200);
-
-    controller.wait_for_log("continuing without bridges");
-    wait_until("it answers", || is_connected(&node));
-}
-
-#[test]
-fn suspended_controller_stops_gracefully() {
-    let node = Node::new();
-    let southbound = Southbound::start(&node);
-    let mut controller = lose_open_vswitch(&node, &southbound, 600_000);
-
-    assert_eq!(controller.terminate(), 0);
-    controller.assert_logged("exited (exit status: 0)");
-}
-
-#[test]
-fn control_socket_has_a_stable_name() {
-    let node = Node::new();
-    let southbound = Southbound::start(&node);
-    let pod = node.pod("pod-a");
-    let _ovs = [pod.start(OVSDB), pod.start(VSWITCHD)];
-    let mut container = pod.start(CONTROLLER);
-    node.configure(&format!("unix:{}", southbound.socket.display()));
-    pod.wait_until_ready(CONTROLLER);
-    wait_until("ovn-controller is connected", || is_connected(&node));
-
-    // A killed daemon leaves its socket behind, which must not block the next one.
-    kill_process(node.pid(CONTROLLER));
-    assert_eq!(container.exit_code(), 137);
-    let _again = pod.start(CONTROLLER);
-    pod.wait_until_ready(CONTROLLER);
-    wait_until("ovn-controller is connected", || is_connected(&node));
-
-    let sockets = std::fs::read_dir(node.path("ovn"))
-        .unwrap()
-        .map(|entry| entry.unwrap().path())
-        .filter(|path| path.extension() == Some("ctl".as_ref()))
-        .count();
-    assert!(sockets <= 2, "{sockets} sockets");
-}
-
-fn is_connected(node: &Node) -> bool {
-    let output = Command::new("ovn-appctl")
-        .arg("-t")
-        .arg(node.path("ovn/ovn-controller.ctl"))
-        .arg("connection-status")
-        .output()
-        .unwrap();
-    String::from_utf8_lossy(&output.stdout).trim() == "connected"
 }

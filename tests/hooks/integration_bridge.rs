@@ -1,4 +1,4 @@
-//! The flows of the integration bridge across restarts of a sidecar mode pod. No agent runs.
+//! The flows of the integration bridge across restarts of a pod.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,9 +12,10 @@ use test_support::central::{Central, Topology};
 use test_support::proxy::ProxyMode;
 use test_support::timers::{IDLE_PERIOD, Timer};
 
-use super::external::{SWITCH, appctl, ofctl, pre_stop, start_database, start_switch};
-use super::node::{CONTROLLER, Container, Node, VSWITCHD, kill_process, run, wait_until};
-use super::warm_restart::flag;
+use crate::containers::{SWITCH, pre_stop, start_database, start_switch};
+use crate::node::{
+    CONTROLLER, Container, Node, VSWITCHD, appctl, flag, kill_process, ofctl, run, wait_until,
+};
 
 const MARKER: &str = "cookie=0x726573746f726564";
 const SNAPSHOT: &str = "run/flows";
@@ -193,8 +194,7 @@ fn plug(node: &Node, name: &str, number: u16) {
 fn start_controller(node: &Node, central: &Central, idle_period: Timer) -> Container {
     let tls = central.client.ovs_arguments().join(" ");
     let script = format!("exec ovn-controller --pidfile {tls}");
-    node.pod("theirs")
-        .start_external_in(&["env"], CONTROLLER, &script, &[idle_period])
+    node.hook_start_in(&["env"], CONTROLLER, &script, &[idle_period])
 }
 
 fn udp(address: &str, port: u16) -> String {
@@ -316,8 +316,10 @@ fn snapshot_outlasts_a_switch_that_fails_to_start() {
     let before = chassis.tables();
     chassis.set_southbound(ProxyMode::Cut);
     chassis.stop();
-    let pod = chassis.node.pod("typo");
-    assert_eq!(pod.start_external(VSWITCHD, "exit 1", &[]).exit_code(), 1);
+    assert_eq!(
+        chassis.node.hook_start(VSWITCHD, "exit 1", &[]).exit_code(),
+        1
+    );
     chassis.restart();
 
     chassis.switch.wait_for_log("cleared flow-restore-wait");
@@ -329,10 +331,11 @@ fn snapshot_is_stale_after_a_pod_without_hooks() {
     let mut chassis = Chassis::start();
     chassis.stop();
     let tls = chassis.central.client.ovs_arguments().join(" ");
-    let pod = chassis.node.pod("rollback");
-    let switch = pod.run_as_pid_1(SWITCH);
+    let switch = chassis.node.run_as_pid_1(SWITCH);
     chassis.node.wait_for_bridges();
-    let controller = pod.run_as_pid_1(&format!("ovn-controller --pidfile {tls}"));
+    let controller = chassis
+        .node
+        .run_as_pid_1(&format!("ovn-controller --pidfile {tls}"));
     wait_until("it has installed flows", || chassis.count_flows() > 0);
     chassis.set_southbound(ProxyMode::Cut);
     drop((controller, switch));
@@ -428,7 +431,7 @@ fn running_controller_fills_a_new_switch_itself() {
 fn controller_does_not_wait_for_a_switch_without_hook_start() {
     let mut chassis = Chassis::start();
     chassis.stop();
-    chassis.switch = chassis.node.pod("next").run_as_pid_1(SWITCH);
+    chassis.switch = chassis.node.run_as_pid_1(SWITCH);
     chassis.node.wait_for_bridges();
     chassis.controller = start_controller(&chassis.node, &chassis.central, IDLE_PERIOD);
 

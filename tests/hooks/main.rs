@@ -1,8 +1,9 @@
 //! Tests the hooks against real `ovsdb-server`, `ovs-vswitchd` and `ovn-controller` processes.
 //!
-//! Each test has its own directories and a userspace datapath. A "pod" is a UID and the processes
-//! that run with it. Tests assert on what a user can observe: running processes, exit codes, logs
-//! and database contents.
+//! Each test has its own directories and a userspace datapath. No agent runs. Tests assert on what
+//! a user can observe: running processes, exit codes, logs and database contents.
+//!
+//! The tests are in sidecar mode, except those in `operator`.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -11,16 +12,15 @@
 )]
 
 mod chassis;
-mod external;
+mod containers;
 mod integration_bridge;
-mod migration;
+mod network;
 mod node;
 mod openflow;
-mod pid_namespace;
-mod shared_host;
+mod operator;
+mod pre_stop;
+mod southbound;
 mod start;
-mod stop;
 mod tunnels;
-mod two_pods;
 mod userspace_datapath;
 mod warm_restart;

@@ -1,9 +1,9 @@
-//! A simulated node: its directories, its pods and their processes.
+//! A simulated node: its directories, its database and its processes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::os::unix::net::UnixStream;
-use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::LazyLock;
@@ -14,8 +14,6 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use test_support::daemon::{self, CommandError};
 use test_support::logs;
-use test_support::timers::{DEAD_HOLDER_GRACE_PERIOD, Timer};
-use test_support::world::LOG_FILTER;
 
 pub const OVSDB: &str = "ovsdb-server";
 pub const VSWITCHD: &str = "ovs-vswitchd";
@@ -23,23 +21,11 @@ pub const CONTROLLER: &str = "ovn-controller";
 
 const BINARY: &str = env!("CARGO_BIN_EXE_ovn-chassis");
 pub const UNSHARE: [&str; 5] = ["unshare", "--pid", "--fork", "--kill-child", "--mount-proc"];
-/// Runs a command in a network namespace that seems to have a kernel datapath.
-pub const WITH_DATAPATH: [&str; 6] = [
-    "unshare",
-    "--net",
-    "sh",
-    "-c",
-    r#"ip link add ovs-system type veth && exec "$@""#,
-    "sh",
-];
 /// Long enough for a loaded machine. A passing test never reaches it.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Makes an entrypoint restart its daemon in place, however briefly that has run.
-pub const RESTART_IN_PLACE: Timer = Timer::new("STABLE_UPTIME_THRESHOLD", 0);
-
-/// The preStop script, installed the way the init container does it for `spec.image`.
+/// The preStop script, installed the way the init container does it.
 static PRE_STOP_SCRIPT: LazyLock<PathBuf> = LazyLock::new(|| {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("hooks-install");
     run(Command::new(BINARY).arg("install").arg(&dir));
@@ -50,12 +36,8 @@ pub struct Node {
     root: tempfile::TempDir,
     /// A directory that is prepended to the pods' `PATH`.
     pub bin_dir: Option<PathBuf>,
-    /// The network namespace of the daemons. Without one, they use dummy devices.
+    /// The network namespace of the containers.
     pub network: Option<PathBuf>,
-    /// If set, new pods wait for the node's certificate in this directory.
-    pub certificate_dir: Option<PathBuf>,
-    /// The containers' `runAsGroup`.
-    pub group: u32,
 }
 
 impl Node {
@@ -71,17 +53,11 @@ impl Node {
             root,
             bin_dir: None,
             network: None,
-            certificate_dir: None,
-            group: 0,
         }
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
         self.root.path().join(name)
-    }
-
-    pub fn pod<'a>(&'a self, uid: &'a str) -> Pod<'a> {
-        Pod { node: self, uid }
     }
 
     /// Returns the PID in the daemon's pidfile, if that process is running.
@@ -97,20 +73,6 @@ impl Node {
     pub fn pid_file(&self, daemon: &str) -> PathBuf {
         let dir = if daemon == CONTROLLER { "ovn" } else { "ovs" };
         self.path(dir).join(format!("{daemon}.pid"))
-    }
-
-    pub fn pids(&self) -> Vec<Option<i32>> {
-        [OVSDB, VSWITCHD, CONTROLLER]
-            .iter()
-            .map(|daemon| self.pid(daemon))
-            .collect()
-    }
-
-    pub fn holder(&self, node_lock: &str) -> String {
-        std::fs::read_to_string(self.path("run").join(format!("{node_lock}.holder")))
-            .unwrap_or_default()
-            .trim()
-            .to_owned()
     }
 
     /// Runs `ovs-vsctl` with whitespace-separated arguments. Returns its trimmed stdout.
@@ -130,7 +92,7 @@ impl Node {
             .unwrap_or_else(|error| panic!("ovs-vsctl {arguments}: {error}"))
     }
 
-    /// Writes the node's settings, as the agent would.
+    /// Writes the node's settings, as a script of the user's would.
     pub fn configure(&self, remote: &str) {
         wait_until("the database responds", || {
             self.try_vsctl("--no-wait init").is_ok()
@@ -171,31 +133,76 @@ impl Node {
         Vec::from_iter(rows).join("\n\n")
     }
 
-    /// Returns the schema version of the running database.
-    pub fn schema_version(&self) -> String {
-        let socket = format!("unix:{}", self.path("ovs/db.sock").display());
-        let output = Command::new("ovsdb-client")
-            .args(["get-schema-version", &socket, "Open_vSwitch"])
-            .output()
-            .unwrap();
-        String::from_utf8(output.stdout).unwrap().trim().to_owned()
+    /// Returns the value of `column:key` in the `Open_vSwitch` table, or an empty string.
+    pub fn setting(&self, key: &str) -> String {
+        self.vsctl(&format!("--no-wait --if-exists get open_vswitch . {key}"))
     }
 
-    /// Reads every file in the state directory.
-    pub fn state_files(&self) -> BTreeMap<PathBuf, String> {
-        fn read(dir: &Path, into: &mut BTreeMap<PathBuf, String>) {
-            for entry in std::fs::read_dir(dir).unwrap() {
-                let path = entry.unwrap().path();
-                if path.is_dir() {
-                    read(&path, into);
-                } else {
-                    into.insert(path.clone(), std::fs::read_to_string(&path).unwrap());
-                }
-            }
+    /// Returns the phase of the daemon's warm restart, and when it began.
+    pub fn restart_state(&self, daemon: &str) -> String {
+        std::fs::read_to_string(self.path(&format!("run/{daemon}.restart"))).unwrap_or_default()
+    }
+
+    /// Builds a command with the environment of a container.
+    ///
+    /// Nothing else is inherited, which shows that the hooks need no API server.
+    pub fn command(&self, executable: &Path) -> Command {
+        let mut path = std::env::var("PATH").unwrap();
+        if let Some(bin_dir) = &self.bin_dir {
+            path = format!("{}:{path}", bin_dir.display());
         }
-        let mut files = BTreeMap::new();
-        read(&self.path("run"), &mut files);
-        files
+
+        let mut command = Command::new(executable);
+        command
+            .env_clear()
+            .env("PATH", path)
+            .envs(std::env::vars().filter(|(name, _)| name == "OVS_PKGDATADIR"))
+            .env("OVS_RUNDIR", self.path("ovs"))
+            .env("OVN_RUNDIR", self.path("ovn"))
+            .env("OVS_DBDIR", self.path("etc"))
+            .env("OVN_CHASSIS_RUN_DIR", self.path("run"));
+        command
+    }
+
+    pub fn hook_command(&self, name: &str) -> Command {
+        let mut command = self.command(Path::new(BINARY));
+        command.args(["hook", name]);
+        command
+    }
+
+    pub fn pre_stop_command(&self) -> Command {
+        self.command(&PRE_STOP_SCRIPT)
+    }
+
+    /// Makes a command run in the network namespace of the containers.
+    pub fn in_network(&self, command: Command) -> Command {
+        let Some(network) = &self.network else {
+            return command;
+        };
+        let name = network.file_name().unwrap().to_str().unwrap();
+        wrap(&["ip", "netns", "exec", name], &command)
+    }
+
+    pub fn spawn(&self, command: &mut Command, log_name: &str) -> Container {
+        static NEXT: AtomicUsize = AtomicUsize::new(0);
+        let number = NEXT.fetch_add(1, Ordering::Relaxed);
+        let log = self.path(&format!("logs/{number:04}-{log_name}"));
+        let file = File::options()
+            .create(true)
+            .append(true)
+            .open(&log)
+            .unwrap();
+        let child = command
+            .stdin(Stdio::null())
+            .stdout(file.try_clone().unwrap())
+            .stderr(file)
+            .spawn()
+            .unwrap();
+        Container {
+            child,
+            log,
+            status: None,
+        }
     }
 }
 
@@ -220,12 +227,6 @@ impl Drop for Node {
     }
 }
 
-#[derive(Clone, Copy)]
-pub struct Pod<'a> {
-    node: &'a Node,
-    pub uid: &'a str,
-}
-
 /// The result of running a hook.
 #[derive(Debug)]
 pub struct Outcome {
@@ -235,7 +236,7 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    fn capture(command: &mut Command) -> Self {
+    pub fn capture(command: &mut Command) -> Self {
         let output = command.stdin(Stdio::null()).output().unwrap();
         let stdout = String::from_utf8_lossy(&output.stdout);
         let stderr = String::from_utf8_lossy(&output.stderr);
@@ -252,193 +253,6 @@ impl Outcome {
     }
 }
 
-impl Pod<'_> {
-    /// Builds a command with this pod's environment.
-    ///
-    /// Nothing else is inherited, which shows that the hooks need no API server.
-    fn command(&self, executable: &Path) -> Command {
-        let node = self.node;
-        let mut path = std::env::var("PATH").unwrap();
-        if let Some(bin_dir) = &node.bin_dir {
-            path = format!("{}:{path}", bin_dir.display());
-        }
-
-        let mut command = Command::new(executable);
-        command
-            .env_clear()
-            .env("PATH", path)
-            .envs(std::env::vars().filter(|(name, _)| name == "OVS_PKGDATADIR"))
-            .env("POD_UID", self.uid)
-            .env("OVS_RUNDIR", node.path("ovs"))
-            .env("OVN_RUNDIR", node.path("ovn"))
-            .env("OVS_DBDIR", node.path("etc"))
-            .env("OVN_CHASSIS_RUN_DIR", node.path("run"));
-        if let Some(dir) = &node.certificate_dir {
-            command.env("OVN_CHASSIS_CERTIFICATE_DIR", dir);
-        }
-        command
-    }
-
-    fn hook(&self, name: &str) -> Command {
-        let mut command = self.command(Path::new(BINARY));
-        command.args(["hook", name]);
-        command
-    }
-
-    fn spawn(&self, command: &mut Command, log_name: &str) -> Container {
-        static NEXT: AtomicUsize = AtomicUsize::new(0);
-        let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let log = self
-            .node
-            .path(&format!("logs/{number:04}-{}-{log_name}", self.uid));
-        let file = File::options()
-            .create(true)
-            .append(true)
-            .open(&log)
-            .unwrap();
-        let child = command
-            .stdin(Stdio::null())
-            .stdout(file.try_clone().unwrap())
-            .stderr(file)
-            .spawn()
-            .unwrap();
-        Container {
-            child,
-            log,
-            status: None,
-        }
-    }
-
-    /// Starts the entrypoint of a daemon's container.
-    pub fn start(&self, daemon: &str) -> Container {
-        self.start_with(daemon, &[])
-    }
-
-    pub fn start_with(&self, daemon: &str, flags: &[&str]) -> Container {
-        self.start_container(daemon, self.entrypoint(daemon, flags, &[]))
-    }
-
-    pub fn start_with_timers(&self, daemon: &str, timers: &[Timer]) -> Container {
-        self.start_container(daemon, self.entrypoint(daemon, &[], timers))
-    }
-
-    /// Starts the entrypoint in its own PID namespace, as a container runtime does.
-    pub fn start_as_pid_1(&self, daemon: &str, timers: &[Timer]) -> Container {
-        let entrypoint = self.entrypoint(daemon, &[], timers);
-        self.start_container(daemon, wrap(&UNSHARE, &entrypoint))
-    }
-
-    /// Runs a shell script in its own PID namespace, without our entrypoint.
-    pub fn run_as_pid_1(&self, script: &str) -> Container {
-        let mut command = self.command(Path::new("sh"));
-        self.start_container("script", wrap(&UNSHARE, command.args(["-c", script])))
-    }
-
-    /// Runs a shell script behind `hook start`, on a host that has a kernel datapath.
-    pub fn start_external(&self, daemon: &str, script: &str, timers: &[Timer]) -> Container {
-        self.start_external_in(&WITH_DATAPATH, daemon, script, timers)
-    }
-
-    /// `wrapper` is a command such as `unshare`.
-    pub fn start_external_in(
-        &self,
-        wrapper: &[&str],
-        daemon: &str,
-        script: &str,
-        timers: &[Timer],
-    ) -> Container {
-        let mut command = self.hook("start");
-        command
-            .args([daemon, "--", "sh", "-c", script])
-            .env_remove("POD_UID")
-            .env("RUST_LOG", LOG_FILTER)
-            .envs(timers.iter().map(|timer| timer.variable()));
-        self.start_container(daemon, wrap(wrapper, &command))
-    }
-
-    /// Runs the preStop hook of a sidecar mode pod in the namespaces of a process.
-    pub fn pre_stop_beside(&self, pid: i32, daemon: &str) -> Outcome {
-        let nsenter = ["nsenter", "--pid", "--mount", "--target", &pid.to_string()];
-        let mut hook = self.command(&PRE_STOP_SCRIPT);
-        Outcome::capture(&mut wrap(&nsenter, hook.arg(daemon)))
-    }
-
-    fn entrypoint(&self, daemon: &str, flags: &[&str], timers: &[Timer]) -> Command {
-        let mut command = self.hook("start");
-        command
-            .args(["--operator", daemon])
-            .args(flags)
-            .arg("--")
-            .env("RUST_LOG", LOG_FILTER)
-            .envs([DEAD_HOLDER_GRACE_PERIOD.variable()])
-            .envs(timers.iter().map(|timer| timer.variable()));
-        if daemon == VSWITCHD && self.node.network.is_none() {
-            // Use dummy devices, so that the host's kernel is left alone.
-            command.args(["--enable-dummy=system", "--disable-system"]);
-        }
-        command
-    }
-
-    fn start_container(&self, daemon: &str, mut command: Command) -> Container {
-        if let Some(network) = &self.node.network {
-            let name = network.file_name().unwrap().to_str().unwrap();
-            command = wrap(&["ip", "netns", "exec", name], &command);
-        }
-        self.spawn(command.gid(self.node.group), daemon)
-    }
-
-    /// Starts both containers of the `ovs` pod and waits until they are ready and the bridges exist.
-    #[track_caller]
-    pub fn start_ovs(&self) -> Vec<Container> {
-        let database = self.start(OVSDB);
-        let datapath = self.start(VSWITCHD);
-        self.node.configure("unix:/nonexistent");
-        self.wait_until_ready(OVSDB);
-        self.wait_until_ready(VSWITCHD);
-        self.node.wait_for_bridges();
-        vec![database, datapath]
-    }
-
-    #[track_caller]
-    pub fn wait_until_ready(&self, daemon: &str) {
-        wait_until(&format!("{daemon} of pod {} is ready", self.uid), || {
-            self.ready(daemon).code == 0
-        });
-    }
-
-    pub fn pre_stop(&self, daemon: &str) -> Outcome {
-        Outcome::capture(self.command(&PRE_STOP_SCRIPT).args(["--operator", daemon]))
-    }
-
-    pub fn pre_stop_with_timeout(&self, daemon: &str, seconds: u64) -> Outcome {
-        let timeout = format!("--timeout={seconds}");
-        Outcome::capture(
-            self.command(&PRE_STOP_SCRIPT)
-                .args(["--operator", daemon, &timeout]),
-        )
-    }
-
-    /// Starts the preStop hook in the background.
-    pub fn spawn_pre_stop(&self, daemon: &str) -> Container {
-        self.spawn_pre_stop_with(daemon, &["--operator"])
-    }
-
-    pub fn spawn_pre_stop_with(&self, daemon: &str, flags: &[&str]) -> Container {
-        let log_name = format!("{daemon}-pre-stop");
-        let mut command = self.command(&PRE_STOP_SCRIPT);
-        command.args(flags).arg(daemon);
-        self.spawn(command.env("RUST_LOG", LOG_FILTER), &log_name)
-    }
-
-    pub fn export(&self) -> Outcome {
-        Outcome::capture(&mut self.hook("export"))
-    }
-
-    pub fn ready(&self, daemon: &str) -> Outcome {
-        Outcome::capture(self.hook("ready").arg(daemon))
-    }
-}
-
 /// Runs a command that must succeed, and returns its standard output.
 #[track_caller]
 pub fn run(command: &mut Command) -> String {
@@ -449,7 +263,7 @@ pub fn run(command: &mut Command) -> String {
 }
 
 /// Prefixes `command` with a wrapper such as `unshare`.
-fn wrap(wrapper: &[&str], command: &Command) -> Command {
+pub fn wrap(wrapper: &[&str], command: &Command) -> Command {
     let mut wrapped = Command::new(wrapper[0]);
     wrapped
         .args(&wrapper[1..])
@@ -559,14 +373,6 @@ pub fn find_process(container: &Container, binary: &str) -> Option<i32> {
     None
 }
 
-/// Runs `ovs-appctl` against `ovs-vswitchd`.
-pub fn appctl(node: &Node, arguments: &[&str]) -> String {
-    run(Command::new("timeout")
-        .args(["10", "ovs-appctl", "-t"])
-        .arg(node.path("ovs/ovs-vswitchd.ctl"))
-        .args(arguments))
-}
-
 /// Polls until `condition` holds, and panics on timeout.
 #[track_caller]
 pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
@@ -583,4 +389,37 @@ pub fn kill_process(pid: Option<i32>) {
         Signal::SIGKILL,
     )
     .unwrap();
+}
+
+pub fn appctl(node: &Node, arguments: &[&str]) -> String {
+    let mut command = Command::new("ovs-appctl");
+    run(command.env("OVS_RUNDIR", node.path("ovs")).args(arguments))
+}
+
+pub fn ofctl(node: &Node, arguments: &[&str]) -> String {
+    let mut command = Command::new("ovs-ofctl");
+    run(command.env("OVS_RUNDIR", node.path("ovs")).args(arguments))
+}
+
+/// Returns the value of `flow-restore-wait`, or an empty string.
+pub fn flag(node: &Node) -> String {
+    node.setting("other_config:flow-restore-wait")
+}
+
+/// Creates the integration bridge with one flow, as `ovn-controller` would.
+pub fn fill_bridge(node: &Node) {
+    node.vsctl("--may-exist add-br br-int -- set bridge br-int fail-mode=secure");
+    node.wait_for_bridges();
+    ofctl(node, &["add-flow", "br-int", "priority=0,actions=drop"]);
+}
+
+/// Returns the host PID of the entrypoint of a container that has its own PID namespace.
+pub fn entrypoint_pid(container: &Container) -> i32 {
+    find_entrypoint(container).expect("PID 1 is running")
+}
+
+pub fn find_entrypoint(container: &Container) -> Option<i32> {
+    let path = format!("/proc/{0}/task/{0}/children", container.id());
+    let children = std::fs::read_to_string(path).ok()?;
+    Some(children.split_whitespace().next()?.parse().unwrap())
 }

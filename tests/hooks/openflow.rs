@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
-use super::node::{Container, Node, Pod, VSWITCHD, appctl, kill_process, run, wait_until};
-use super::warm_restart::flag;
+use crate::containers::{start_database, start_switch, stop, wait_for_exit};
+use crate::node::{Container, Node, Outcome, VSWITCHD, flag, kill_process, run, wait_until};
 
 const RULE: &str = "cookie=0x3e7,priority=900,ip,actions=mod_dl_dst:02:00:00:00:00:01,NORMAL";
 
@@ -37,24 +37,16 @@ fn has_rule(node: &Node, bridge: &str) -> bool {
 
 /// Starts Open vSwitch with [`RULE`] on `br-ex`. Returns the containers of `ovsdb-server` and
 /// `ovs-vswitchd`.
-fn start_with_rule(node: &Node, pod: &Pod<'_>) -> (Container, Container) {
-    let mut containers = pod.start_ovs();
-    node.vsctl("add-br br-int -- add-br br-ex");
+fn start_with_rule(node: &Node) -> (Container, Container) {
+    let database = start_database(node);
+    let vswitchd = start(node);
     ofctl(node, "10", &format!("add-flow br-ex {RULE}"));
-    (containers.remove(0), containers.remove(0))
-}
-
-fn stop(pod: &Pod<'_>, mut vswitchd: Container) {
-    pod.pre_stop(VSWITCHD).assert(0, "stopped after");
-    assert_eq!(vswitchd.terminate(), 0);
+    (database, vswitchd)
 }
 
 /// Starts `ovs-vswitchd`, and waits until it has its bridges and the restore has ended.
-fn start(node: &Node, pod: &Pod<'_>) -> Container {
-    let vswitchd = pod.start(VSWITCHD);
-    pod.wait_until_ready(VSWITCHD);
-    node.wait_for_bridges();
-    assert!(appctl(node, &["ofproto/list"]).contains("br-ex"));
+fn start(node: &Node) -> Container {
+    let vswitchd = start_switch(node, "exec SWITCH", &[]);
     wait_until("the restore ends", || {
         !node.path("run/openflow.pending").exists()
     });
@@ -82,8 +74,7 @@ fn install_hanging_ofctl(node: &mut Node) {
 #[test]
 fn restart_keeps_rules() {
     let node = Node::new();
-    let pod = node.pod("pod-a");
-    let (_database, vswitchd) = start_with_rule(&node, &pod);
+    let (_database, vswitchd) = start_with_rule(&node);
 
     // The gap in the port numbers would close if they were assigned again.
     for port in ["p1", "p2", "p3"] {
@@ -131,10 +122,10 @@ fn restart_keeps_rules() {
         ("13", "br-13"),
     ];
     let before = views.map(|(version, bridge)| dump(&node, version, bridge));
-    stop(&pod, vswitchd);
+    stop(&node, VSWITCHD, vswitchd);
     node.vsctl("--no-wait del-br br-gone -- del-br br-new");
     node.vsctl("--no-wait add-br br-new");
-    let _vswitchd = start(&node, &pod);
+    let _vswitchd = start(&node);
 
     assert_eq!(read_error(&node), "");
     for ((version, bridge), before) in views.into_iter().zip(before) {
@@ -151,29 +142,26 @@ fn restart_keeps_rules() {
 fn interrupted_restore_keeps_rules() {
     let mut node = Node::new();
     install_hanging_ofctl(&mut node);
-    let pod = node.pod("pod-a");
-    let (_database, vswitchd) = start_with_rule(&node, &pod);
-    stop(&pod, vswitchd);
+    let (_database, vswitchd) = start_with_rule(&node);
+    stop(&node, VSWITCHD, vswitchd);
 
     // One daemon is stopped before it has received the rules, and the next one crashes.
     std::fs::write(node.path("hang"), "").unwrap();
-    let vswitchd = pod.start(VSWITCHD);
-    pod.wait_until_ready(VSWITCHD);
-    stop(&pod, vswitchd);
-    let mut vswitchd = pod.start(VSWITCHD);
-    pod.wait_until_ready(VSWITCHD);
+    let vswitchd = start_switch(&node, "exec SWITCH", &[]);
+    stop(&node, VSWITCHD, vswitchd);
+    let mut vswitchd = start_switch(&node, "exec SWITCH", &[]);
     kill_process(node.pid(VSWITCHD));
     assert_eq!(vswitchd.exit_code(), 137);
 
     std::fs::remove_file(node.path("hang")).unwrap();
-    let mut vswitchd = start(&node, &pod);
+    let mut vswitchd = start(&node);
     assert!(has_rule(&node, "br-ex"));
 
     // A snapshot is used only once, so a crash cannot bring back a deleted rule.
     ofctl(&node, "10", "del-flows br-ex ip");
     kill_process(node.pid(VSWITCHD));
     assert_eq!(vswitchd.exit_code(), 137);
-    let _vswitchd = start(&node, &pod);
+    let _vswitchd = start(&node);
     assert!(!has_rule(&node, "br-ex"));
 }
 
@@ -181,34 +169,34 @@ fn interrupted_restore_keeps_rules() {
 fn reports_lost_rules() {
     let mut node = Node::new();
     install_hanging_ofctl(&mut node);
-    let pod = node.pod("pod-a");
-    let (_database, vswitchd) = start_with_rule(&node, &pod);
+    let (_database, vswitchd) = start_with_rule(&node);
     let saved = node.path("run/openflow");
 
     // The new daemon rejects one flow.
     ofctl(&node, "10", "add-flow br-ex arp,actions=FLOOD");
-    stop(&pod, vswitchd);
+    stop(&node, VSWITCHD, vswitchd);
     let text = std::fs::read_to_string(&saved).unwrap();
     std::fs::write(&saved, text.replace("FLOOD", "group:9")).unwrap();
-    let vswitchd = start(&node, &pod);
+    let vswitchd = start(&node);
     assert!(read_error(&node).contains("br-ex: 1 entries were rejected"));
     assert!(has_rule(&node, "br-ex"));
 
-    stop(&pod, vswitchd);
+    stop(&node, VSWITCHD, vswitchd);
     std::fs::write(&saved, &text[..text.len() / 2]).unwrap();
-    let mut vswitchd = start(&node, &pod);
+    let mut vswitchd = start(&node);
     assert!(read_error(&node).contains("corrupt"));
 
     // A dump that never ends does not fail the hook.
     std::fs::write(node.path("hang"), "").unwrap();
-    pod.pre_stop_with_timeout(VSWITCHD, 6)
+    Outcome::capture(node.pre_stop_command().args([VSWITCHD, "--timeout=6"]))
         .assert(0, "cannot save bridge br-ex");
+    wait_for_exit(&node, VSWITCHD);
     assert_eq!(vswitchd.terminate(), 0);
     std::fs::remove_file(node.path("hang")).unwrap();
-    let vswitchd = start(&node, &pod);
+    let vswitchd = start(&node);
     assert!(read_error(&node).contains("cannot save bridge br-ex"));
 
-    stop(&pod, vswitchd);
-    let _vswitchd = start(&node, &pod);
+    stop(&node, VSWITCHD, vswitchd);
+    let _vswitchd = start(&node);
     assert_eq!(read_error(&node), "");
 }

@@ -1,228 +1,123 @@
-//! Entrypoints: the first start, stale files, schema conversion, broken images and crashes.
+//! `hook start` as PID 1 of a container: the user's command, signals, exit codes and orphans.
 
-use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
 
 use nix::sys::signal::Signal;
-use test_support::binaries;
+use test_support::timers::Timer;
 
-use super::node::{CONTROLLER, Node, OVSDB, RESTART_IN_PLACE, VSWITCHD, kill_process, wait_until};
+use crate::containers::{
+    DATABASE, DATABASE_SCRIPT, SWITCH, WITH_DATAPATH, lock_hook_of_switch, pre_stop,
+    pre_stop_beside, start_database, start_database_behind_hook, start_switch,
+};
+use crate::node::{
+    Container, Node, OVSDB, UNSHARE, VSWITCHD, appctl, entrypoint_pid, find_process, flag,
+    kill_process, wait_until,
+};
 
 #[test]
-fn first_start_waits_for_settings() {
+fn command_may_start_the_database_itself() {
     let node = Node::new();
-    let pod = node.pod("pod-a");
-    let mut datapath = pod.start(VSWITCHD);
-    let mut controller = pod.start(CONTROLLER);
-    let _database = pod.start(OVSDB);
-    wait_until("the database responds", || pod.ready(OVSDB).code == 0);
-    let probe = pod.ready(VSWITCHD);
-    assert_eq!(probe.code, 1);
-    assert!(
-        probe.text.contains("waits for the node's settings"),
-        "{}",
-        probe.text
-    );
-    node.vsctl("--no-wait set open_vswitch . external_ids:system-id=id-1");
-    for container in [&datapath, &controller] {
-        container.wait_for_next_run("the settings are incomplete");
+    let mut database = start_database(&node);
+    pre_stop(&node, OVSDB);
+    assert_eq!(database.exit_code(), 0);
+
+    let script = format!("{DATABASE} & {SWITCH}");
+    let timers = [Timer::new("WATCHDOG_TIMEOUT", 500)];
+    let mut container = node.hook_start(VSWITCHD, &script, &timers);
+    container.wait_for_log("set flow-restore-wait");
+    container.wait_for_end_of_restart();
+    assert_eq!(flag(&node), "");
+    assert_eq!(container.terminate(), 0);
+}
+
+#[test]
+fn script_notices_the_crash_of_a_detached_daemon() {
+    let node = Node::new();
+    let _database = start_database(&node);
+    let wait = "tail --pid=$(cat $OVS_RUNDIR/ovs-vswitchd.pid) -f /dev/null";
+    let script = format!("{SWITCH} --detach; echo started; {wait}; exit 3");
+    let wrapper = [&WITH_DATAPATH[..], &UNSHARE].concat();
+    let mut container = node.hook_start_in(&wrapper, VSWITCHD, &script, &[]);
+    container.wait_for_log("started");
+
+    kill_process(find_process(&container, VSWITCHD));
+    assert_eq!(container.exit_code(), 3);
+}
+
+#[test]
+fn script_gets_sigterm_only_after_the_daemon_has_exited() {
+    let node = Node::new();
+    let _database = start_database(&node);
+    let trap = "trap 'ovs-appctl exit --cleanup || echo too late' TERM";
+    let mut container = start_switch(&node, &format!("{trap}; SWITCH & sleep 600"), &[]);
+
+    assert_eq!(container.terminate(), 0);
+    container.assert_logged("too late");
+}
+
+/// SIGTERM can overtake the hook's `exit`. A database that is gone has no reason to wait.
+#[test]
+fn container_of_the_database_exits_with_its_daemon() {
+    let node = Node::new();
+    let mut database = start_database_behind_hook(&node);
+    node.vsctl("--no-wait add-br br-int");
+    let _switch = start_switch(&node, "exec SWITCH", &[]);
+    let _switch_hook = lock_hook_of_switch(&node);
+
+    database.signal(Signal::SIGTERM);
+    database.wait_for_log("waiting for the hook of ovs-vswitchd");
+    appctl(&node, &["-t", OVSDB, "exit"]);
+
+    assert_eq!(database.exit_code(), 0);
+}
+
+fn pid_namespace(pid: &str) -> Option<std::path::PathBuf> {
+    std::fs::read_link(format!("/proc/{pid}/ns/pid")).ok()
+}
+
+/// Returns `/proc/PID/stat` of every process in the container.
+fn process_stats(container: &Container) -> Vec<String> {
+    let own = pid_namespace(&entrypoint_pid(container).to_string()).unwrap();
+    let mut found = Vec::new();
+
+    for entry in std::fs::read_dir("/proc").unwrap() {
+        let pid = entry.unwrap().file_name().into_string().unwrap();
+        if pid.bytes().all(|byte| byte.is_ascii_digit())
+            && pid_namespace(&pid).as_ref() == Some(&own)
+        {
+            found.push(std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default());
+        }
     }
-    assert_eq!([node.pid(VSWITCHD), node.pid(CONTROLLER)], [None, None]);
+    found
+}
+
+#[test]
+fn reaps_orphans() {
+    let node = Node::new();
+    let mut database = node.hook_start_in(&UNSHARE, OVSDB, DATABASE_SCRIPT, &[]);
     node.configure("unix:/nonexistent");
-    pod.wait_until_ready(VSWITCHD);
-    pod.wait_until_ready(CONTROLLER);
-    assert!(datapath.is_running() && controller.is_running());
-    assert_eq!(node.holder("ovs"), "pod-a");
-    assert_eq!(node.holder("ovn-controller"), "pod-a");
-}
+    let entrypoint = entrypoint_pid(&database);
+    let inside = entrypoint.to_string();
 
-#[test]
-fn sigterm_aborts_the_first_start() {
-    let node = Node::new();
-    let pod = node.pod("pod-a");
-    let mut datapath = pod.start(VSWITCHD);
-    wait_until("the node lock is taken", || node.holder("ovs") == "pod-a");
-    assert_eq!(pod.pre_stop(VSWITCHD).code, 0);
-    assert_eq!(datapath.terminate(), 0);
-    assert_eq!(node.pid(VSWITCHD), None);
-}
-
-#[test]
-fn ignores_reused_pid_in_pidfile() {
-    let node = Node::new();
-
-    for daemon in [OVSDB, VSWITCHD] {
-        std::fs::write(
-            node.path("ovs").join(format!("{daemon}.pid")),
-            format!("{}\n", std::process::id()),
-        )
-        .unwrap();
+    // Create orphans, as a killed hook does.
+    for _ in 0..5 {
+        let status = Command::new("nsenter")
+            .args([
+                "-t",
+                &inside,
+                "-p",
+                "sh",
+                "-c",
+                "(sleep 0.05; exit 3) & exit 0",
+            ])
+            .status();
+        assert!(status.unwrap().success());
     }
-    let pod = node.pod("pod-a");
-    let containers = pod.start_ovs();
-    containers[0].assert_logged("removed stale file");
-    assert_ne!(node.pid(OVSDB), Some(std::process::id() as i32));
-}
-
-#[test]
-fn converts_and_backs_up_old_schema() {
-    let node = Node::new();
-    let schema = std::fs::read_to_string(binaries::schema("vswitch")).unwrap();
-    let mut schema: serde_json::Value = serde_json::from_str(&schema).unwrap();
-    schema["version"] = "7.0.0".into();
-    schema["tables"]["Bridge"]["columns"]
-        .as_object_mut()
-        .unwrap()
-        .remove("stp_enable")
-        .unwrap();
-    std::fs::write(node.path("old.ovsschema"), schema.to_string()).unwrap();
-    let pod = node.pod("pod-a");
-    let old = node.path("old.ovsschema").display().to_string();
-    let mut first = pod.start_with(OVSDB, &["--schema", &old]);
-    node.configure("unix:/nonexistent");
-    assert_eq!(node.schema_version(), "7.0.0");
-    assert_eq!(pod.pre_stop(OVSDB).code, 0);
-    assert_eq!(first.terminate(), 0);
-    let second = pod.start(OVSDB);
-    pod.wait_until_ready(OVSDB);
-    second.assert_logged("from schema 7.0.0 to");
-    assert_eq!(
-        node.vsctl("--no-wait get open_vswitch . external_ids:theirs"),
-        "kept"
-    );
-    assert_ne!(node.schema_version(), "7.0.0");
-
-    let backups = std::fs::read_dir(node.path("etc"))
-        .unwrap()
-        .map(|entry| entry.unwrap().file_name().into_string().unwrap())
-        .filter(|name| name.starts_with("conf.db.backup7.0.0-"));
-    assert_eq!(backups.count(), 1);
-}
-
-#[test]
-fn killed_tool_keeps_the_database() {
-    let mut node = Node::new();
-    let pod = node.pod("pod-a");
-    let mut first = pod.start(OVSDB);
-    node.configure("unix:/nonexistent");
-    assert_eq!(pod.pre_stop(OVSDB).code, 0);
-    assert_eq!(first.terminate(), 0);
-    let bin_dir = node.path("bin");
-    std::fs::create_dir(&bin_dir).unwrap();
-    let tool = bin_dir.join("ovsdb-tool");
-    let script =
-        "#!/bin/sh\n[ \"$1\" = --version ] || kill -9 $$\nexec /usr/bin/ovsdb-tool \"$@\"\n";
-    std::fs::write(&tool, script).unwrap();
-    std::fs::set_permissions(&tool, std::fs::Permissions::from_mode(0o755)).unwrap();
-    node.bin_dir = Some(bin_dir);
-    let mut second = node.pod("pod-a").start(OVSDB);
-    assert_eq!(second.exit_code(), 1);
-    assert!(
-        !node.path("etc/conf.db.broken-1").exists(),
-        "{}",
-        second.log()
-    );
-    node.bin_dir = None;
-    let _third = node.pod("pod-a").start(OVSDB);
-    node.pod("pod-a").wait_until_ready(OVSDB);
-    assert_eq!(
-        node.vsctl("--no-wait get open_vswitch . external_ids:theirs"),
-        "kept"
-    );
-}
-
-#[test]
-fn broken_image_never_takes_over() {
-    let mut node = Node::new();
-    let broken = node.path("bin");
-    std::fs::create_dir(&broken).unwrap();
-    let binary = broken.join(VSWITCHD);
-    std::fs::write(
-        &binary,
-        "#!/bin/sh\necho 'libssl.so.9: cannot open shared object file' >&2\nexit 127\n",
-    )
-    .unwrap();
-    std::fs::set_permissions(&binary, std::fs::Permissions::from_mode(0o755)).unwrap();
-    let containers = node.pod("pod-a").start_ovs();
-    let before = node.pids();
-    let old = node.bin_dir.replace(broken);
-    let mut container = node.pod("pod-b").start(VSWITCHD);
-    assert_eq!(container.exit_code(), 1);
-    container.assert_logged("the image cannot run ovs-vswitchd");
-    container.assert_logged("libssl.so.9");
-
-    let probe = node.pod("pod-b").ready(VSWITCHD);
-    assert_eq!(probe.code, 1);
-    assert!(probe.text.contains("libssl.so.9"), "{}", probe.text);
-    node.bin_dir = old;
-    assert_eq!(node.pids(), before);
-    assert_eq!(node.holder("ovs"), "pod-a");
-    drop(containers);
-}
-
-#[test]
-fn early_crash_exits_the_container() {
-    let node = Node::new();
-    let pod = node.pod("pod-a");
-    let mut containers = pod.start_ovs();
-    let settings = node.database();
-    let database = node.pid(OVSDB);
-    let datapath = node.pid(VSWITCHD);
-
-    kill_process(datapath);
-    assert_eq!(containers[1].exit_code(), 137);
-    assert_eq!(node.holder("ovs"), "pod-a");
-    let _again = pod.start(VSWITCHD);
-    pod.wait_until_ready(VSWITCHD);
-    assert_eq!(node.pid(OVSDB), database);
-    assert_ne!(node.pid(VSWITCHD), datapath);
-    assert_eq!(node.database(), settings);
-
-    kill_process(database);
-    assert_eq!(containers[0].exit_code(), 137);
-    let datapath = node.pid(VSWITCHD);
-    let _again = pod.start(OVSDB);
-    pod.wait_until_ready(OVSDB);
-    assert_eq!(node.pid(VSWITCHD), datapath);
-    assert_eq!(node.database(), settings);
-}
-
-#[test]
-fn restarts_stable_daemon_once() {
-    let node = Node::new();
-    let pod = node.pod("pod-a");
-    let mut containers =
-        [OVSDB, VSWITCHD].map(|daemon| pod.start_with_timers(daemon, &[RESTART_IN_PLACE]));
-    node.configure("unix:/nonexistent");
-    pod.wait_until_ready(VSWITCHD);
-    let settings = node.database();
-
-    for daemon in [VSWITCHD, OVSDB] {
-        let before = node.pid(daemon);
-        kill_process(before);
-        wait_until("the daemon has restarted", || {
-            node.pid(daemon).is_some_and(|pid| Some(pid) != before)
-        });
-        pod.wait_until_ready(VSWITCHD);
-        assert_eq!(node.holder("ovs"), "pod-a");
-        assert_eq!(node.database(), settings);
-    }
-
-    for (container, daemon) in containers.iter_mut().zip([OVSDB, VSWITCHD]) {
-        kill_process(node.pid(daemon));
-        assert_eq!(container.exit_code(), 137, "{}", container.log());
-    }
-}
-
-#[test]
-fn second_entrypoint_waits() {
-    let node = Node::new();
-    let pod = node.pod("pod-a");
-    let _containers = pod.start_ovs();
-    let before = node.pids();
-    let mut second = pod.start(VSWITCHD);
-    second.wait_for_next_run("ovs-vswitchd is still running");
-    assert_eq!(node.pids(), before);
-    second.signal(Signal::SIGTERM);
-    assert_eq!(second.exit_code(), 0);
-    assert_eq!(node.pids(), before);
+    wait_until("only PID 1 and the daemon are left", || {
+        let all = process_stats(&database);
+        all.len() == 2 && all.iter().all(|stat| !stat.contains(") Z "))
+    });
+    pre_stop_beside(&node, entrypoint, OVSDB).assert(0, "");
+    database.signal_pid(entrypoint, Signal::SIGTERM);
+    assert_eq!(database.exit_code(), 0);
 }

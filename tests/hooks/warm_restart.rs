@@ -4,63 +4,139 @@ use std::fs::File;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use rstest::rstest;
 use test_support::timers::Timer;
 
-use super::external::ofctl;
-use super::node::{CONTROLLER, Node, OVSDB, Pod, VSWITCHD, kill_process, wait_until};
+use crate::containers::{
+    DATABASE, SWITCH, pre_stop, start_controller, start_database, start_database_behind_hook,
+    start_switch, stop,
+};
+use crate::node::{
+    CONTROLLER, Container, Node, OVSDB, VSWITCHD, fill_bridge, find_process, flag, kill_process,
+    ofctl, wait_until,
+};
 
 /// Long enough for a test to observe the flag.
 const SHORT_WATCHDOG: Timer = Timer::new("WATCHDOG_TIMEOUT", 4000);
 
+const IS_SET: &str = "\"true\"";
 const WAIT_BEFORE_CLEAR: &str = "external_ids:ovn-ofctrl-wait-before-clear";
 
-/// Returns the value of `column:key` in `record`, or an empty string if it is unset.
-fn get(node: &Node, record: &str, key: &str) -> String {
-    node.vsctl(&format!("--no-wait --if-exists get {record} {key}"))
+/// Starts Open vSwitch without bridges. Returns the containers of the database and the switch.
+fn start_new_node(node: &Node) -> (Container, Container) {
+    let database = start_database_behind_hook(node);
+    let switch = start_switch(node, "exec SWITCH", &[]);
+    wait_until("the switch runs", || node.pid(VSWITCHD).is_some());
+    (database, switch)
 }
 
-pub fn flag(node: &Node) -> String {
-    get(node, "open_vswitch .", "other_config:flow-restore-wait")
-}
-
-/// Starts and kills `ovn-controller`. Returns the [`WAIT_BEFORE_CLEAR`] that it ran with.
-fn run_controller(node: &Node, pod: &Pod<'_>) -> String {
-    let mut controller = pod.start(CONTROLLER);
+/// Starts `ovn-controller`, and kills its container. Returns the [`WAIT_BEFORE_CLEAR`] that it ran
+/// with.
+fn run_controller(node: &Node) -> String {
+    let mut controller = start_controller(node);
     wait_until("ovn-controller runs", || node.pid(CONTROLLER).is_some());
-    let value = get(node, "open_vswitch .", WAIT_BEFORE_CLEAR);
+    let value = node.setting(WAIT_BEFORE_CLEAR);
 
+    controller.signal(Signal::SIGKILL);
+    controller.exit_code();
     kill_process(node.pid(CONTROLLER));
-    assert_eq!(controller.exit_code(), 137);
+    wait_until("it has exited", || node.pid(CONTROLLER).is_none());
     value
 }
 
-/// Returns the timestamp in the daemon's warm restart state.
-fn phase_start_ms(node: &Node, daemon: &str) -> u64 {
-    let state = restart_state(node, daemon);
-    let (_phase, since) = state.trim().split_once(' ').unwrap();
-    since.parse().unwrap()
+#[rstest]
+#[case::exec("exec SWITCH")]
+#[case::background("SWITCH & wait")]
+#[case::detached("SWITCH --detach --monitor; sleep 600")]
+fn restarts_warm_and_leaves_the_settings_alone(#[case] script: &str) {
+    let node = Node::new();
+    let _database = start_database(&node);
+    node.vsctl("--no-wait set open . external_ids:ovn-ofctrl-wait-before-clear=8000");
+    let before = node.database();
+    let mut old = start_switch(&node, script, &[]);
+    assert_eq!(flag(&node), IS_SET);
+    ofctl(&node, &["add-flow", "br-ex", "priority=77,actions=drop"]);
+
+    pre_stop(&node, VSWITCHD);
+    pre_stop(&node, VSWITCHD);
+    assert_eq!(old.terminate(), 0);
+    assert_eq!(
+        node.database(),
+        before,
+        "the next pod may not have our hooks"
+    );
+
+    let mut new = start_switch(&node, script, &[]);
+    new.wait_for_log("bridge br-ex: restored");
+    assert!(ofctl(&node, &["dump-flows", "br-ex"]).contains("priority=77"));
+    assert_eq!(flag(&node), IS_SET);
+    assert_eq!(new.terminate(), 0);
 }
 
-pub fn restart_state(node: &Node, daemon: &str) -> String {
-    std::fs::read_to_string(node.path("run").join(format!("{daemon}.restart"))).unwrap_or_default()
+#[test]
+fn flag_is_removed_from_a_database_that_exits_with_the_switch() {
+    let node = Node::new();
+    let mut database = start_database(&node);
+    let pid = find_process(&database, OVSDB).unwrap();
+    let mut container = start_switch(&node, &format!("SWITCH; kill -KILL {pid}"), &[]);
+    assert_eq!(flag(&node), IS_SET);
+
+    pre_stop(&node, VSWITCHD);
+    wait_until("the database has exited", || !database.is_running());
+    assert_eq!(container.terminate(), 0);
+    let _database = node.run_as_pid_1(DATABASE);
+    node.configure("unix:/nonexistent");
+    assert_eq!(flag(&node), "");
 }
 
-/// Creates the integration bridge with one flow, as `ovn-controller` would.
-fn fill_bridge(node: &Node) {
-    node.vsctl("--may-exist add-br br-int -- set bridge br-int fail-mode=secure");
+#[test]
+fn flag_is_removed_after_a_reboot() {
+    let node = Node::new();
+    let _database = start_database(&node);
+    node.vsctl("--no-wait set open . other_config:flow-restore-wait=true");
+
+    let _container = node.hook_start_in(&["unshare", "--net"], VSWITCHD, SWITCH, &[]);
     node.wait_for_bridges();
-    ofctl(node, &["add-flow", "br-int", "priority=0,actions=drop"]);
+    assert_eq!(flag(&node), "");
+}
+
+#[test]
+fn flag_is_removed_after_a_crash() {
+    let node = Node::new();
+    let _database = start_database(&node);
+    let mut container = start_switch(&node, "exec SWITCH", &[]);
+
+    kill_process(node.pid(VSWITCHD));
+    assert_eq!(container.exit_code(), 137);
+    assert_eq!(flag(&node), "");
+
+    let mut container = node.hook_start(VSWITCHD, "exit 7", &[]);
+    assert_eq!(container.exit_code(), 7);
+    assert_eq!(flag(&node), "");
+}
+
+#[test]
+fn hook_of_the_database_removes_the_flag() {
+    let node = Node::new();
+    let mut database = start_database(&node);
+    let _container = start_switch(&node, "exec SWITCH", &[]);
+    assert_eq!(flag(&node), IS_SET);
+
+    pre_stop(&node, OVSDB);
+    assert_eq!(database.exit_code(), 0);
+    let _database = node.run_as_pid_1(DATABASE);
+    node.configure("unix:/nonexistent");
+    assert_eq!(flag(&node), "");
 }
 
 #[test]
 fn watchdog_clears_flow_restore_wait() {
     let node = Node::new();
-    let pod = node.pod("pod-a");
 
     // On a node's first start there are no flows to preserve.
-    let mut containers = pod.start_ovs();
+    let (_database, mut switch) = start_new_node(&node);
     assert_eq!(flag(&node), "");
-    assert_eq!(restart_state(&node, VSWITCHD), "");
+    assert_eq!(node.restart_state(VSWITCHD), "");
     fill_bridge(&node);
     node.vsctl("--no-wait set open_vswitch . other_config:theirs=kept");
 
@@ -72,15 +148,16 @@ fn watchdog_clears_flow_restore_wait() {
 
     // After an OOM kill no hook has run, but the next start still preserves the flows.
     kill_process(node.pid(VSWITCHD));
-    assert_eq!(containers[1].exit_code(), 137);
-    let again = pod.start_with_timers(VSWITCHD, &[SHORT_WATCHDOG]);
+    assert_eq!(switch.exit_code(), 137);
+    let again = node.hook_start(VSWITCHD, "exec SWITCH", &[SHORT_WATCHDOG]);
     wait_until("the daemon is back", || node.pid(VSWITCHD).is_some());
-    assert_eq!(flag(&node), "\"true\"");
-    assert_eq!(get(&node, "open_vswitch .", managed), "");
+    assert_eq!(flag(&node), IS_SET);
+    assert_eq!(node.setting(managed), "");
     assert!(
-        restart_state(&node, VSWITCHD).starts_with("waiting-for-flows "),
+        node.restart_state(VSWITCHD)
+            .starts_with("waiting-for-flows "),
         "{}",
-        restart_state(&node, VSWITCHD)
+        node.restart_state(VSWITCHD)
     );
     wait_until("the watchdog clears the flag", || flag(&node).is_empty());
     wait_until("it is logged", || {
@@ -88,7 +165,7 @@ fn watchdog_clears_flow_restore_wait() {
             .log()
             .contains("the watchdog cleared flow-restore-wait")
     });
-    assert!(restart_state(&node, VSWITCHD).starts_with("overdue "));
+    assert!(node.restart_state(VSWITCHD).starts_with("overdue "));
     assert_eq!(
         node.vsctl("--no-wait get open_vswitch . other_config"),
         "{theirs=kept}"
@@ -96,84 +173,52 @@ fn watchdog_clears_flow_restore_wait() {
 
     // The watchdog only acts once.
     let database = node.database();
-    let line = restart_state(&node, VSWITCHD);
+    let line = node.restart_state(VSWITCHD);
     again.wait_for_end_of_restart();
     assert_eq!(again.log().matches("the watchdog cleared").count(), 1);
-    assert_eq!(restart_state(&node, VSWITCHD), line);
+    assert_eq!(node.restart_state(VSWITCHD), line);
     assert_eq!(node.database(), database);
-    pod.wait_until_ready(VSWITCHD);
-}
-
-#[test]
-fn stop_waits_for_flow_install() {
-    let node = Node::new();
-    let pod = node.pod("pod-a");
-    let mut containers = pod.start_ovs();
-    fill_bridge(&node);
-    let _controller = pod.start(CONTROLLER);
-    wait_until("its start is recorded", || {
-        restart_state(&node, CONTROLLER).starts_with("waiting-for-flows ")
-    });
-
-    // No agent reports the flows as installed, so the hook waits for half of its timeout.
-    let hook = pod.pre_stop_with_timeout(VSWITCHD, 6);
-    assert_eq!(hook.code, 0, "{}", hook.text);
-    assert!(
-        hook.text
-            .contains("waiting for the warm restart of ovn-controller"),
-        "{}",
-        hook.text
-    );
-    assert!(phase_start_ms(&node, VSWITCHD) >= phase_start_ms(&node, CONTROLLER) + 3000);
-    assert_eq!(node.pid(VSWITCHD), None);
-    assert!(restart_state(&node, VSWITCHD).starts_with("stopping "));
-    assert_eq!(containers[1].terminate(), 0);
-
-    // Only a start sets the flag.
-    assert_eq!(flag(&node), "");
 }
 
 #[test]
 fn controller_start_keeps_old_flows() {
     let node = Node::new();
-    let pod = node.pod("pod-a");
-    let _ovs = pod.start_ovs();
+    let _ovs = start_new_node(&node);
 
     // The first start of a node has nothing to wait for.
-    assert_eq!(run_controller(&node, &pod), "");
+    assert_eq!(run_controller(&node), "");
     fill_bridge(&node);
 
-    assert_eq!(run_controller(&node, &pod), "\"300001\"");
+    assert_eq!(run_controller(&node), "\"300001\"");
 
     // A value that a killed container has left does not delay the filling of empty tables.
     ofctl(&node, &["del-flows", "br-int"]);
-    assert_eq!(run_controller(&node, &pod), "");
+    assert_eq!(run_controller(&node), "");
 
     // An administrator's value is kept.
     node.vsctl(&format!(
         "--no-wait set open_vswitch . {WAIT_BEFORE_CLEAR}=20000"
     ));
-    assert_eq!(run_controller(&node, &pod), "\"20000\"");
+    assert_eq!(run_controller(&node), "\"20000\"");
     fill_bridge(&node);
-    assert_eq!(run_controller(&node, &pod), "\"20000\"");
-    pod.start(CONTROLLER).wait_for_log("even with partial ones");
+    assert_eq!(run_controller(&node), "\"20000\"");
+    start_controller(&node).wait_for_log("even with partial ones");
 }
 
 #[test]
 fn stalled_database_keeps_kernel_flows() {
     let node = Node::new();
-    let pod = node.pod("pod-a");
-    let mut containers = pod.start_ovs();
+    let (_database, switch) = start_new_node(&node);
     fill_bridge(&node);
-    kill_process(node.pid(VSWITCHD));
-    assert_eq!(containers[1].exit_code(), 137);
+    node.vsctl("add-br br-ex");
+    stop(&node, VSWITCHD, switch);
 
     // The lock blocks the entrypoint between its first query and its first write.
     let lock = File::create(node.path("run").join("warm-restart.lock")).unwrap();
     lock.lock().unwrap();
-    let again = pod.start(VSWITCHD);
+    let again = node.hook_start(VSWITCHD, "exec SWITCH", &[]);
     wait_until("the database has answered", || {
-        again.log().contains("removed stale file")
+        node.path("run/openflow.pending").exists()
     });
     let database = Pid::from_raw(node.pid(OVSDB).unwrap());
     kill(database, Signal::SIGSTOP).unwrap();
@@ -184,5 +229,5 @@ fn stalled_database_keeps_kernel_flows() {
     kill(database, Signal::SIGCONT).unwrap();
 
     wait_until("the daemon is back", || node.pid(VSWITCHD).is_some());
-    assert_eq!(flag(&node), "\"true\"");
+    assert_eq!(flag(&node), IS_SET);
 }

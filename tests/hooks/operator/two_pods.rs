@@ -2,7 +2,7 @@
 
 use test_support::logs::wait_past_orphan_grace;
 
-use super::node::{CONTROLLER, Node, OVSDB, VSWITCHD, kill_process, wait_until};
+use crate::node::{CONTROLLER, Node, OVSDB, VSWITCHD, kill_process, wait_until};
 
 #[test]
 fn replacement_pod_changes_nothing() {
@@ -61,13 +61,14 @@ fn ready_replacement_pod_takes_nothing() {
 
 #[test]
 fn replacement_pod_needs_a_certificate() {
-    let mut node = Node::new();
+    let node = Node::new();
     let _ovs = node.pod("pod-a").start_ovs();
     let _active = node.pod("pod-a").start(CONTROLLER);
     node.pod("pod-a").wait_until_ready(CONTROLLER);
     let before = node.pid(CONTROLLER);
-    node.certificate_dir = Some(node.path("tls"));
-    let replacement = node.pod("pod-b");
+    let certificate_dir = node.path("tls");
+    let mut replacement = node.pod("pod-b");
+    replacement.certificate_dir = Some(&certificate_dir);
     let waiting = replacement.start(CONTROLLER);
     wait_until("it waits", || {
         waiting

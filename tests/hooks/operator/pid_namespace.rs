@@ -1,47 +1,15 @@
 //! Entrypoints that run as PID 1 of their own PID namespace, where PIDs are small and get reused.
 
-use std::process::Command;
-
 use nix::sys::signal::Signal;
 use test_support::timers::Timer;
 
-use super::node::{CONTROLLER, Container, Node, OVSDB, Pod, VSWITCHD, wait_until};
+use super::pod::Pod;
+use crate::node::{CONTROLLER, Container, Node, OVSDB, VSWITCHD, entrypoint_pid, find_entrypoint};
 
 /// Returns the daemon's PID inside its namespace.
 fn namespaced_pid(node: &Node, daemon: &str) -> u32 {
     let text = std::fs::read_to_string(node.pid_file(daemon)).unwrap();
     text.trim().parse().unwrap()
-}
-
-/// Returns the host PID of the entrypoint.
-fn entrypoint_pid(container: &Container) -> i32 {
-    find_entrypoint(container).expect("PID 1 is running")
-}
-
-fn find_entrypoint(container: &Container) -> Option<i32> {
-    let path = format!("/proc/{0}/task/{0}/children", container.id());
-    let children = std::fs::read_to_string(path).ok()?;
-    Some(children.split_whitespace().next()?.parse().unwrap())
-}
-
-fn pid_namespace(pid: &str) -> Option<std::path::PathBuf> {
-    std::fs::read_link(format!("/proc/{pid}/ns/pid")).ok()
-}
-
-/// Returns `/proc/PID/stat` of every process in the container.
-fn process_stats(container: &Container) -> Vec<String> {
-    let own = pid_namespace(&entrypoint_pid(container).to_string()).unwrap();
-    let mut found = Vec::new();
-
-    for entry in std::fs::read_dir("/proc").unwrap() {
-        let pid = entry.unwrap().file_name().into_string().unwrap();
-        if pid.bytes().all(|byte| byte.is_ascii_digit())
-            && pid_namespace(&pid).as_ref() == Some(&own)
-        {
-            found.push(std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default());
-        }
-    }
-    found
 }
 
 fn start_all(node: &Node, pod: &Pod<'_>) -> [Container; 3] {
@@ -98,35 +66,4 @@ fn recovers_from_killed_pid_1() {
     }
     assert_eq!(node.holder("ovs"), "");
     assert_eq!(node.holder("ovn-controller"), "");
-}
-
-#[test]
-fn reaps_orphans() {
-    let node = Node::new();
-    let pod = node.pod("pod-a");
-    let mut database = pod.start_as_pid_1(OVSDB, &[]);
-    pod.wait_until_ready(OVSDB);
-    let inside = entrypoint_pid(&database).to_string();
-
-    // Create orphans, as a killed hook does.
-    for _ in 0..5 {
-        let status = Command::new("nsenter")
-            .args([
-                "-t",
-                &inside,
-                "-p",
-                "sh",
-                "-c",
-                "(sleep 0.05; exit 3) & exit 0",
-            ])
-            .status();
-        assert!(status.unwrap().success());
-    }
-    wait_until("only PID 1 and the daemon are left", || {
-        let all = process_stats(&database);
-        all.len() == 2 && all.iter().all(|stat| !stat.contains(") Z "))
-    });
-    let hook = pod.pre_stop(OVSDB);
-    assert_eq!(hook.code, 0, "{}", hook.text);
-    assert_eq!(database.exit_code(), 0);
 }

@@ -3,7 +3,7 @@
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::node::{CONTROLLER, Node, OVSDB, RESTART_IN_PLACE, VSWITCHD, kill_process, wait_until};
+use crate::node::{CONTROLLER, Node, OVSDB, VSWITCHD, kill_process, wait_until};
 
 #[test]
 fn stops_daemons_idempotently() {
@@ -61,31 +61,6 @@ fn ovsdb_server_stops_last() {
     assert_eq!(hook.exit_code(), 0);
     assert_eq!(node.pid(OVSDB), None);
     assert_eq!(node.holder("ovs"), "");
-}
-
-#[test]
-fn external_hook_does_not_stop_the_next_daemon() {
-    let node = Node::new();
-    let pod = node.pod("pod-a");
-    let _containers =
-        [OVSDB, VSWITCHD].map(|daemon| pod.start_with_timers(daemon, &[RESTART_IN_PLACE]));
-    node.configure("unix:/nonexistent");
-    pod.wait_until_ready(VSWITCHD);
-    let mut hook = pod.spawn_pre_stop_with(OVSDB, &[]);
-    hook.wait_for_next_run("waiting for the hook of ovs-vswitchd");
-
-    let first = node.pid(OVSDB);
-    kill_process(first);
-    wait_until("the next daemon runs", || {
-        node.pid(OVSDB).is_some_and(|pid| Some(pid) != first)
-    });
-    pod.wait_until_ready(OVSDB);
-    let next_pid = node.pid(OVSDB);
-
-    assert_eq!(pod.pre_stop(VSWITCHD).code, 0);
-    assert_eq!(hook.exit_code(), 0);
-    node.vsctl("show");
-    assert_eq!(node.pid(OVSDB), next_pid);
 }
 
 #[test]

@@ -4,9 +4,9 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
-use super::node::{CONTROLLER, Container, Node, OVSDB, wait_until};
 use super::shared_host::Foreign;
-use super::userspace_datapath::{Network, ip};
+use crate::network::{Network, ip};
+use crate::node::{CONTROLLER, Container, Node, OVSDB, wait_until};
 
 fn create_database_if_missing(node: &Node) {
     let database = node.path("ovs/conf.db");

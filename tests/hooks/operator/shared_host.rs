@@ -5,8 +5,8 @@ use std::process::{Child, Command, Stdio};
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-use super::node::{Node, OVSDB, VSWITCHD, run, wait_until};
-use super::userspace_datapath::{Network, ip};
+use crate::network::{Network, ip};
+use crate::node::{Node, OVSDB, VSWITCHD, run, wait_until};
 
 /// A daemon that none of our entrypoints started. It is killed on drop.
 pub struct Foreign(Child);
@@ -237,12 +237,12 @@ fn raises_the_open_file_limit() {
 
 #[test]
 fn socket_group_keeps_access() {
-    let mut node = Node::new();
-    node.group = 42424;
+    let node = Node::new();
     std::fs::set_permissions(node.path(""), std::fs::Permissions::from_mode(0o755)).unwrap();
 
     for uid in ["pod-a", "pod-b"] {
-        let pod = node.pod(uid);
+        let mut pod = node.pod(uid);
+        pod.group = 42424;
         let mut containers = pod.start_ovs();
         let socket = format!("--db=unix:{}", node.path("ovs/db.sock").display());
         run_as_neutron(
