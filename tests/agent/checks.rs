@@ -2,8 +2,6 @@
 
 use std::net::TcpListener;
 
-use serde_json::json;
-
 use crate::fixture::{Fixture, NODE};
 use crate::metrics::wait_for;
 use test_support::daemon::DaemonCommand;
@@ -14,13 +12,10 @@ fn reports_problems_until_fixed() {
     let _vswitchd = fixture.world.node(NODE).start_vswitchd();
     fixture.wait_condition("ChecksPassed", "True/NoProblemsFound");
 
-    fixture.patch_spec(
-        json!({"bridgeMappings": [{"physicalNetwork": "physnet1", "bridge": "br-ex"}]}),
-    );
-    fixture.wait_applied();
+    fixture.map_network("Chassis");
     let condition = fixture.wait_condition("ChecksPassed", "False/ProblemsFound");
     assert!(
-        condition.contains("ovs-vsctl add-port br-ex DEVICE") && condition.contains("physnet1"),
+        condition.contains("ovs-vsctl add-port br-ex DEVICE") && condition.contains("network ext"),
         "{condition}"
     );
     fixture.wait_condition("Applied", "True");
@@ -37,8 +32,8 @@ fn reports_problems_until_fixed() {
         .port();
     let remote = format!("tcp:127.0.0.1:{port}");
 
-    fixture.patch_spec(json!({"ovnRemote": remote}));
-    fixture.wait_applied();
+    let node = fixture.world.node(NODE);
+    node.set_external_ids(&[("ovn-remote", &remote)]);
     let _controller = fixture.start_ovn_controller();
     fixture.wait_condition("ControllerReady", "False/NotConnected");
     let condition = fixture.wait_condition("ChecksPassed", "False/ProblemsFound");
@@ -47,7 +42,7 @@ fn reports_problems_until_fixed() {
         "{condition}"
     );
 
-    fixture.patch_spec(json!({"ovnRemote": fixture.world.central.southbound.addresses()}));
+    fixture.world.configure_node(node);
     fixture.wait_condition("ChecksPassed", "True/NoProblemsFound");
 }
 
@@ -133,8 +128,7 @@ fn reports_small_tunnel_mtu() {
     let text = std::fs::read_to_string("/sys/class/net/lo/mtu").unwrap();
     let loopback_mtu: u32 = text.trim().parse().unwrap();
 
-    fixture.patch_spec(json!({"encapCIDRs": ["127.0.0.0/8"]}));
-    fixture.wait_applied();
+    fixture.set_external_ids(&["ovn-encap-ip=127.0.0.1"]);
 
     // One byte too large for Geneve over IPv4.
     let mtu = loopback_mtu - 57;

@@ -6,6 +6,7 @@ use serde_json::json;
 
 use crate::fixture::{Fixture, NODE};
 use test_support::poll_until;
+use test_support::sidecar::system_id;
 use test_support::world::DEFAULT_TIMEOUT;
 
 #[test]
@@ -21,7 +22,7 @@ fn reconnects_to_local_database() {
     assert!(condition.contains("db.sock"), "{condition}");
     assert_eq!(
         fixture.chassis_node()["status"]["observed"]["systemID"],
-        "id-a"
+        system_id(NODE)
     );
 
     fixture.patch_spec(json!({"gateway": true}));
@@ -30,50 +31,6 @@ fn reconnects_to_local_database() {
     assert_eq!(
         fixture.external_ids()["ovn-cms-options"],
         "enable-chassis-as-gw"
-    );
-}
-
-#[test]
-fn restores_lost_system_id() {
-    let mut fixture = Fixture::applied("agent-lost");
-    let before = fixture.external_ids();
-    fixture.world.node_mut(NODE).wipe_database();
-    poll_until("all keys are back", DEFAULT_TIMEOUT, || {
-        if fixture.external_ids() == before {
-            Ok(())
-        } else {
-            Err("not yet")
-        }
-    });
-}
-
-#[test]
-fn repairs_without_api_server() {
-    let mut fixture = Fixture::applied("agent-no-api");
-    fixture.world.control_plane.api_server.pause();
-
-    fixture.set_external_ids(&["ovn-encap-type=vxlan"]);
-    poll_until("the repair", DEFAULT_TIMEOUT, || {
-        let found = fixture.external_ids()["ovn-encap-type"].clone();
-        if found == "geneve" {
-            Ok(())
-        } else {
-            Err(found.to_string())
-        }
-    });
-    fixture.world.control_plane.api_server.resume();
-    fixture.wait_condition("Applied", "True/DriftRepaired");
-
-    fixture.patch_spec(json!({"gateway": true}));
-    fixture.wait_applied();
-    assert!(
-        fixture
-            .world
-            .node_mut(NODE)
-            .agent
-            .as_mut()
-            .unwrap()
-            .is_running()
     );
 }
 

@@ -2,80 +2,74 @@
 
 use std::process::Command;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::Pid;
 use serde_json::{Value, json};
 
 use test_support::central::Topology;
 use test_support::daemon::{CommandError, Daemon, DaemonCommand, run};
-use test_support::kube_api::{self, OVN_CHASSIS_NODE, ROLE_BINDING, resource_version};
+use test_support::kube_api::{self, OVN_CHASSIS_NODE, resource_version};
 use test_support::logs::{wait_for_count, wait_for_next_run};
-use test_support::timers::{self, Timer};
+use test_support::sidecar::system_id;
+use test_support::timers::Timer;
 use test_support::world::{DEFAULT_TIMEOUT, LOG_FILTER, World};
 use test_support::{binaries, poll_steadily_until, poll_until};
 
 pub const NODE: &str = "node-a";
 
+/// Runs a command as PID 1 of a new PID namespace, as in a container.
+pub const UNSHARE: [&str; 5] = ["unshare", "--pid", "--fork", "--kill-child", "--mount-proc"];
+/// The flags with which `ovs-vswitchd` leaves the host's kernel alone.
+pub const DUMMY_DATAPATH: [&str; 2] = ["--enable-dummy=system", "--disable-system"];
+
+/// Runs a command in a network namespace that seems to have a kernel datapath.
+const WITH_DATAPATH: [&str; 6] = [
+    "unshare",
+    "--net",
+    "sh",
+    "-c",
+    r#"ip link add ovs-system type veth && exec "$@""#,
+    "sh",
+];
 const WORKLOAD_PORTS: usize = 20;
 /// Each ACL has two flows for each address.
 const ADDRESSES_PER_ACL: usize = 50;
 
 pub struct Fixture {
     pub world: World,
+    /// The spec of a new OVNChassisNode, without the names.
+    pub initial_spec: Value,
 }
 
 impl Fixture {
-    /// A node with an empty database, without an agent or an OVNChassisNode.
+    /// A node that has its settings, but no agent and no OVNChassisNode.
     pub fn new(test: &str) -> Self {
         Self::with_central(test, Topology::default().without_northd())
     }
 
     fn with_central(test: &str, topology: Topology) -> Self {
-        let mut world = World::with_operator(test, topology);
-        let service_account = format!("{}-agent", world.chassis);
-        let namespace = world.namespace.clone();
-        world.kube.create(
-            kube_api::SERVICE_ACCOUNT,
-            &namespace,
-            json!({"metadata": {"name": service_account}}),
-        );
-        let binding = json!({
-            "metadata": {"name": service_account},
-            "roleRef": {
-                "apiGroup": "rbac.authorization.k8s.io",
-                "kind": "ClusterRole",
-                "name": "ovn-chassis-agent",
-            },
-            "subjects": [{
-                "kind": "ServiceAccount",
-                "name": service_account,
-                "namespace": namespace,
-            }],
-        });
-        world.kube.create(ROLE_BINDING, &namespace, binding);
+        let mut world = World::new(test, topology);
         world.add_node(NODE, true, false);
-        Self { world }
+        Self {
+            world,
+            initial_spec: json!({"external": true}),
+        }
     }
 
-    /// A node whose agent is running and has applied the default spec.
+    /// A node whose agent is running and has applied the initial spec.
     pub fn applied(test: &str) -> Self {
-        Self::new(test).apply()
+        Self::new(test).apply(&system_id(NODE))
     }
 
     /// Like [`Self::applied`], with `ovn-northd` to generate logical flows.
     pub fn applied_with_northd(test: &str) -> Self {
-        Self::applied_with_central(test, Topology::default())
+        Self::with_central(test, Topology::default()).apply(&system_id(NODE))
     }
 
-    pub fn applied_with_central(test: &str, topology: Topology) -> Self {
-        let mut fixture = Self::with_central(test, topology);
-        // A real ovn-controller shows some symptoms only after timers of its own.
-        fixture.world.use_default_timer(timers::VERIFICATION_PERIOD);
-        fixture.apply()
-    }
-
-    fn apply(mut self) -> Self {
-        self.patch_spec(json!({"systemID": "id-a"}));
+    /// Creates the OVNChassisNode, starts the agent, and waits until it has applied the spec.
+    pub fn apply(mut self, system_id: &str) -> Self {
+        self.patch_spec(json!({"systemID": system_id}));
         self.world.start_agent(NODE);
         self.wait_applied();
         self
@@ -84,12 +78,9 @@ impl Fixture {
     /// Creates or patches the OVNChassisNode and recomputes its `configHash`.
     pub fn patch_spec(&self, changes: Value) {
         let kube = &self.world.kube;
-        let mut spec = json!({
-            "chassisName": self.world.chassis,
-            "nodeName": NODE,
-            "ovnRemote": self.world.central.southbound.addresses(),
-            "remoteProbeIntervalMs": 60000,
-        });
+        let mut spec = self.initial_spec.clone();
+        spec["chassisName"] = json!(self.world.chassis);
+        spec["nodeName"] = json!(NODE);
         if let Some(chassis_node) = kube.get(OVN_CHASSIS_NODE, &self.world.namespace, NODE) {
             spec = chassis_node["spec"].clone();
         }
@@ -115,6 +106,26 @@ impl Fixture {
             let chassis_node = json!({"metadata": {"name": NODE}, "spec": spec});
             kube.create(OVN_CHASSIS_NODE, &self.world.namespace, chassis_node);
         }
+    }
+
+    /// Asks for the gateway flag, or for its removal as in a drain, and waits for the agent.
+    #[track_caller]
+    pub fn set_gateway(&self, is_gateway: bool) {
+        let phase = if is_gateway { "Active" } else { "ClearingFlag" };
+        let status = json!({"lifecycle": {"phase": phase}});
+        self.world.merge_node_status(NODE, status);
+        self.patch_spec(json!({"gateway": is_gateway}));
+        self.wait_applied();
+    }
+
+    /// Maps the network `ext` to a new bridge `br-ex`, as a script of the user's would, and lists
+    /// it in the spec.
+    #[track_caller]
+    pub fn map_network(&self, role: &str) {
+        self.vsctl("add-br br-ex -- set open_vswitch . external_ids:ovn-bridge-mappings=ext:br-ex");
+        let mappings = json!([{"physicalNetwork": "ext", "bridge": "br-ex"}]);
+        self.patch_spec(json!({"role": role, "bridgeMappings": mappings}));
+        self.wait_applied();
     }
 
     pub fn chassis_node(&self) -> Value {
@@ -202,25 +213,18 @@ impl Fixture {
         self.world.node(NODE).vsctl(&args);
     }
 
-    /// Appends a hook command for the pod `uid` to the `wrapper` command.
-    pub fn hook(&self, wrapper: DaemonCommand, uid: &str, args: &[&str]) -> DaemonCommand {
-        let node = self.world.node(NODE);
-        wrapper
-            .arg(binaries::ovn_chassis().display().to_string())
-            .arg("hook")
-            .args(args.iter().copied())
-            .env("POD_UID", uid)
-            .env("RUST_LOG", LOG_FILTER)
-            .env("OVS_RUNDIR", node.ovs_rundir.display().to_string())
-            .env("OVN_RUNDIR", node.ovn_rundir.display().to_string())
-            .env("OVS_DBDIR", node.dir.display().to_string())
-            .env("OVN_CHASSIS_RUN_DIR", node.run_dir.display().to_string())
-    }
+    /// Runs `ovs-appctl` against `ovs-vswitchd`.
+    pub fn appctl(&self, args: &[&str]) -> Result<String, CommandError> {
+        // The name of the socket has the PID, unless the daemon got `--unixctl`.
+        let rundir = &self.world.node(NODE).ovs_rundir;
+        let mut socket = rundir.join("ovs-vswitchd.ctl");
+        if !socket.exists() {
+            let pid = std::fs::read_to_string(rundir.join("ovs-vswitchd.pid")).unwrap_or_default();
+            socket = rundir.join(format!("ovs-vswitchd.{}.ctl", pid.trim()));
+        }
 
-    /// Starts a hook command for the pod `uid`.
-    pub fn start_hook(&self, uid: &str, args: &[&str]) -> Daemon {
-        let wrapper = DaemonCommand::new(&args.join("-"), "env", &self.world.node(NODE).dir);
-        self.hook(wrapper, uid, args).start()
+        let mut command = Command::new("ovs-appctl");
+        run(command.arg("-t").arg(socket).args(args), DEFAULT_TIMEOUT)
     }
 
     /// Runs `ovs-ofctl`.
@@ -276,44 +280,47 @@ impl Fixture {
         })
     }
 
-    /// The UID of the pod that holds the node lock.
-    pub fn pod_uid(&self) -> String {
-        std::fs::read_to_string(self.world.node(NODE).run_dir.join("ovs.holder"))
-            .unwrap()
-            .trim()
-            .to_owned()
+    /// Returns the command `ovn-chassis hook` behind `wrapper`, which is a command such as `env`.
+    pub fn hook(&self, log_name: &str, wrapper: &[&str]) -> DaemonCommand {
+        let node = self.world.node(NODE);
+        DaemonCommand::new(log_name, wrapper[0], &node.dir)
+            .args(wrapper[1..].iter().copied())
+            .arg(binaries::ovn_chassis().display().to_string())
+            .arg("hook")
+            .env("RUST_LOG", LOG_FILTER)
+            .path_env("OVS_RUNDIR", &node.ovs_rundir)
+            .path_env("OVN_RUNDIR", &node.ovn_rundir)
+            .path_env("OVN_CHASSIS_RUN_DIR", &node.run_dir)
     }
 
-    /// Starts the entrypoint as PID 1 of a new PID namespace, as in a container. Only PID 1 pauses
-    /// the daemon and preserves tunnels.
-    pub fn start_vswitchd_as_pid_1(&self, uid: &str) -> Daemon {
-        self.start_vswitchd_with_timers(uid, &[])
-    }
-
-    pub fn start_vswitchd_with_timers(&self, uid: &str, timers: &[Timer]) -> Daemon {
-        let unshare =
-            DaemonCommand::new("ovs-vswitchd-hook", "unshare", &self.world.node(NODE).dir);
-        let unshare = unshare.args(["--pid", "--fork", "--kill-child", "--mount-proc"]);
-        self.hook(unshare, uid, &["start", "ovs-vswitchd", "--"])
+    /// Starts `ovs-vswitchd` behind `hook start`, as PID 1 on a host with a kernel datapath.
+    pub fn start_vswitchd(&self, timers: &[Timer]) -> Daemon {
+        let wrapper = [&UNSHARE[..], &WITH_DATAPATH].concat();
+        self.hook("ovs-vswitchd", &wrapper)
+            .args(["start", "ovs-vswitchd", "--", "ovs-vswitchd", "--pidfile"])
+            .args(DUMMY_DATAPATH)
             .timers(timers)
-            .args(["--enable-dummy=system", "--disable-system"])
             .start()
     }
 
     /// Stops the container as the kubelet does: preStop hook, then SIGTERM.
-    pub fn stop_vswitchd(&self, uid: &str, mut container: Daemon) {
-        self.start_hook(uid, &["pre-stop", "ovs-vswitchd"])
-            .wait(DEFAULT_TIMEOUT);
-        container.terminate(Duration::from_secs(15));
+    pub fn stop_vswitchd(&self, mut container: Daemon) {
+        let mut hook = self.world.pre_stop(NODE, "ovs-vswitchd").start();
+        assert!(hook.wait(DEFAULT_TIMEOUT).success(), "{}", hook.log());
+
+        // `unshare` does not pass the signal on.
+        let group = Pid::from_raw(container.pid().unwrap().cast_signed());
+        killpg(group, Signal::SIGTERM).unwrap();
+        container.wait(DEFAULT_TIMEOUT);
     }
 
-    /// Starts a real `ovn-controller` through its entrypoint, in a separate pod.
+    /// Starts `ovn-controller` behind `hook start`. It dies with that, as in a container.
     pub fn start_ovn_controller(&self) -> Daemon {
-        let wrapper = DaemonCommand::new("ovn-controller-hook", "env", &self.world.node(NODE).dir);
-        let start = self.hook(wrapper, "pod-ovn", &["start", "ovn-controller", "--"]);
-        start
-            .timers(&self.world.timers)
+        self.hook("ovn-controller", &["env"])
+            .args(["start", "ovn-controller", "--"])
+            .args(["setpriv", "--pdeathsig=KILL", "ovn-controller", "--pidfile"])
             .args(self.world.central.client.ovs_arguments())
+            .timers(&self.world.timers)
             .start()
     }
 

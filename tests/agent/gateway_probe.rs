@@ -3,19 +3,19 @@
 use serde_json::json;
 
 use crate::fixture::{Fixture, NODE};
-use test_support::network::{Device, Namespace};
+use test_support::network::{Device, Namespace, ip};
 use test_support::world::DEFAULT_TIMEOUT;
 use test_support::{poll_until, poll_until_true};
 
 /// Makes the node a gateway that probes `address`.
 fn configure(fixture: &Fixture, uplink: &str, address: &str) {
-    let mapping = json!({
-        "physicalNetwork": "ext",
-        "bridge": "br-ex",
-        "interface": uplink,
-        "probe": {"address": address},
-    });
-    fixture.patch_spec(json!({"role": "Gateway", "bridgeMappings": [mapping]}));
+    fixture.map_network("Gateway");
+    fixture.vsctl(&format!("add-port br-ex {uplink}"));
+    ip(&format!("link set {uplink} up"));
+
+    let probe = json!({"address": address});
+    let mapping = json!({"physicalNetwork": "ext", "bridge": "br-ex", "probe": probe});
+    fixture.patch_spec(json!({"bridgeMappings": [mapping]}));
 }
 
 #[track_caller]

@@ -1,28 +1,14 @@
 //! The health conditions follow the links, bonds and BFD sessions of a real `ovs-vswitchd`.
 
-use std::process::Command;
-
 use serde_json::{Value, json};
 
 use crate::fixture::{Fixture, NODE};
-use test_support::daemon::run;
 use test_support::poll_until;
 use test_support::world::DEFAULT_TIMEOUT;
 
-fn map_network(fixture: &Fixture, role: &str) {
-    let mappings = json!([{"physicalNetwork": "ext", "bridge": "br-ex"}]);
-    fixture.patch_spec(json!({"role": role, "bridgeMappings": mappings}));
-    fixture.wait_applied();
-}
-
 fn set_link(fixture: &Fixture, interface: &str, state: &str) {
-    let control = fixture.world.node(NODE).ovs_rundir.join("ovs-vswitchd.ctl");
-    let mut appctl = Command::new("ovs-appctl");
-    appctl
-        .arg("-t")
-        .arg(control)
-        .args(["netdev-dummy/set-admin-state", interface, state]);
-    run(&mut appctl, DEFAULT_TIMEOUT).unwrap();
+    let args = ["netdev-dummy/set-admin-state", interface, state];
+    fixture.appctl(&args).unwrap();
 }
 
 fn failed_networks(fixture: &Fixture) -> Value {
@@ -32,7 +18,7 @@ fn failed_networks(fixture: &Fixture) -> Value {
 #[test]
 fn reports_uplink_of_used_network() {
     let mut fixture = Fixture::applied("agent-uplink");
-    map_network(&fixture, "Chassis");
+    fixture.map_network("Chassis");
     fixture.wait_condition("UplinksReady", "True/NotObserved");
 
     fixture.vsctl("add-port br-ex eth1 -- set interface eth1 type=dummy external_ids:rack=7");
@@ -73,7 +59,7 @@ fn reports_uplink_of_used_network() {
 fn reports_lost_lacp_partner_and_bfd_peers() {
     let fixture = Fixture::applied("agent-lacp-bfd");
     let _vswitchd = fixture.world.node(NODE).start_vswitchd();
-    map_network(&fixture, "Gateway");
+    fixture.map_network("Gateway");
 
     // Nothing is connected to these interfaces.
     fixture.vsctl(
@@ -134,5 +120,45 @@ fn gateway_reports_failed_tunnels_and_stays_ready() {
         expected.iter().all(|peer| peers.contains(peer)),
         "{peers:?}"
     );
+    fixture.wait_condition("OVSReady", "True/Running");
+}
+
+/// The downgrade warning and the end of `flow-restore-wait` depend on its answers.
+#[test]
+fn probes_shared_run_directory() {
+    let mut fixture = Fixture::applied("agent-shared-rundir");
+    let world = &mut fixture.world;
+    let node = world.nodes.get_mut(NODE).unwrap();
+    let _vswitchd = node.start_vswitchd();
+    node.ovn_rundir = node.ovs_rundir.clone();
+    node.start_ovn_controller(&world.central);
+
+    fixture.wait_condition("ControllerReady", "True");
+    assert!(fixture.chassis_node()["status"]["versions"]["ovn"].is_string());
+}
+
+#[test]
+fn reports_tunnel_error() {
+    let fixture = Fixture::applied("agent-tunnel-error");
+    let _vswitchd = fixture.world.node(NODE).start_vswitchd();
+    fixture.wait_condition("OVSReady", "True/Running");
+
+    // Errors of workload interfaces do not affect the node's readiness.
+    fixture.vsctl(
+        "--may-exist add-br br-int -- add-port br-int tap1 -- set interface tap1 type=geneve \
+         external_ids:iface-id=vm",
+    );
+    fixture.vsctl("add-port br-int ovn-b-0 -- set interface ovn-b-0 type=geneve");
+    let condition = fixture.wait_condition("OVSReady", "False/InterfaceError");
+    assert!(
+        condition.contains("ovn-b-0 on br-int: ")
+            && condition.contains("remote_ip")
+            && !condition.contains("tap1"),
+        "{condition}"
+    );
+    fixture
+        .world
+        .node(NODE)
+        .vsctl(&["set", "interface", "ovn-b-0", "options:remote_ip=192.0.2.7"]);
     fixture.wait_condition("OVSReady", "True/Running");
 }

@@ -1,5 +1,7 @@
 //! Tests the agent against a real API server, with our CRDs, RBAC and admission policy, and a real
 //! Open vSwitch database. The tests take the role of the controller.
+//!
+//! The tests are in sidecar mode, except those in `operator`.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -11,18 +13,16 @@ mod announcements;
 mod checks;
 mod failures;
 mod fixture;
+mod gateway_flag;
 mod gateway_probe;
 mod health;
 mod metrics;
+mod operator;
 mod packets;
-mod pod_replacement_time;
 mod resource_usage;
 mod restarts;
-mod revisions;
-mod settings;
-mod shared_host;
 mod sync_requests;
 mod transfers;
 mod tunnels;
 mod two_agents;
-mod uplinks;
+mod workloads;

@@ -44,18 +44,10 @@ pub fn wait_for(fixture: &Fixture, what: &str, is_done: impl Fn(&Samples) -> boo
     })
 }
 
-fn appctl(fixture: &Fixture, args: &[&str]) {
-    let control = fixture.world.node(NODE).ovs_rundir.join("ovs-vswitchd.ctl");
-    let mut command = Command::new("ovs-appctl");
-    run(command.arg("-t").arg(control).args(args), DEFAULT_TIMEOUT).unwrap();
-}
-
 #[test]
 fn metrics_follow_the_uplink() {
     let fixture = Fixture::applied("agent-metrics");
-    let mappings = json!([{"physicalNetwork": "ext", "bridge": "br-ex"}]);
-    fixture.patch_spec(json!({"role": "Gateway", "bridgeMappings": mappings}));
-    fixture.wait_applied();
+    fixture.map_network("Gateway");
     fixture.vsctl("add-port br-ex eth1 -- set interface eth1 type=dummy");
     let _vswitchd = fixture.world.node(NODE).start_vswitchd();
     fixture.wait_condition("UplinksReady", "True/UplinksUp");
@@ -65,11 +57,13 @@ fn metrics_follow_the_uplink() {
     assert_eq!(samples[uplink_up], 1);
     assert_eq!(samples[r#"uplink_needed{network="ext"}"#], 1);
 
-    appctl(&fixture, &["netdev-dummy/set-admin-state", "eth1", "down"]);
+    let args = ["netdev-dummy/set-admin-state", "eth1", "down"];
+    fixture.appctl(&args).unwrap();
     wait_for(&fixture, "the uplink to be down", |samples| {
         samples.get(uplink_up) == Some(&0)
     });
 
+    fixture.vsctl("remove open_vswitch . external_ids ovn-bridge-mappings");
     fixture.patch_spec(json!({"bridgeMappings": []}));
     wait_for(&fixture, "the network to disappear", |samples| {
         !samples.keys().any(|series| series.contains("network="))

@@ -1,11 +1,9 @@
 //! Packet loss during a restart of `ovn-controller`.
 
 use std::collections::BTreeMap;
-use std::process::Command;
 use std::time::Duration;
 
 use crate::fixture::{Fixture, NODE};
-use test_support::daemon::run;
 use test_support::proxy::ProxyMode;
 use test_support::timers::IDLE_PERIOD;
 use test_support::world::DEFAULT_TIMEOUT;
@@ -51,21 +49,8 @@ impl<'a> Workloads<'a> {
             "eth(src={MAC},dst=0a:00:00:00:{high:02x}:{low:02x}),eth_type(0x0800),\
              ipv4(src=192.0.2.1,dst=192.0.2.2,proto=17,tos=0,ttl=64,frag=no),udp(src=1,dst=2)"
         );
-        let control = self
-            .fixture
-            .world
-            .node(NODE)
-            .ovs_rundir
-            .join("ovs-vswitchd.ctl");
-        let mut appctl = Command::new("ovs-appctl");
-        run(
-            appctl
-                .arg("-t")
-                .arg(control)
-                .args(["netdev-dummy/receive", "p1", &packet]),
-            DEFAULT_TIMEOUT,
-        )
-        .unwrap();
+        let args = ["netdev-dummy/receive", "p1", &packet];
+        self.fixture.appctl(&args).unwrap();
     }
 
     /// Counts the packets received so far, by connection.
@@ -94,7 +79,7 @@ fn slow_southbound_loses_no_packets() {
     let mut fixture = Fixture::applied_with_northd("agent-new");
     fixture.world.use_default_timer(IDLE_PERIOD);
     let node = fixture.world.node(NODE);
-    let _datapath = fixture.start_vswitchd_as_pid_1(&fixture.pod_uid());
+    let _datapath = fixture.start_vswitchd(&[]);
 
     let mut controller = fixture.start_ovn_controller();
     poll_until("br-int exists", DEFAULT_TIMEOUT, || {

@@ -37,6 +37,8 @@ fn peak_memory_under_changes(fixture: &Fixture) -> usize {
 #[test]
 fn memory_usage_is_bounded() {
     let fixture = Fixture::applied("agent-small");
+    // In the phase that this sets, the flag follows `spec.gateway` in both directions.
+    fixture.set_gateway(false);
     let world = &fixture.world;
     let padding = "x".repeat(PADDING_KB * 1024);
     let patch = json!({"metadata": {"annotations": {"test.example/padding": padding}}});
@@ -59,7 +61,7 @@ fn memory_usage_is_bounded() {
 fn idle_node_does_no_work() {
     let _lock = lock_host_addresses();
     let fixture = Fixture::applied("agent-idle");
-    let vswitchd = fixture.start_vswitchd_as_pid_1(&fixture.pod_uid());
+    let vswitchd = fixture.start_vswitchd(&[]);
     let _controller = fixture.start_ovn_controller();
     fixture.wait_condition("ControllerReady", "True/Connected");
     fixture.wait_condition("OVSReady", "True/Running");

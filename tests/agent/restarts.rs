@@ -34,24 +34,23 @@ fn ofctl(fixture: &Fixture, args: &[&str]) -> String {
 
 #[test]
 fn clears_flow_restore_wait() {
-    assert_completes_warm_restart(&Fixture::applied("agent-flag"));
-}
-
-fn assert_completes_warm_restart(fixture: &Fixture) {
-    let pod = fixture.pod_uid();
-    let vswitchd = fixture.start_vswitchd_as_pid_1(&pod);
+    let fixture = Fixture::applied("agent-flag");
+    let vswitchd = fixture.start_vswitchd(&[]);
     let _controller = fixture.start_ovn_controller();
-    wait_for_log(fixture, "ovn-controller startup completed (FlowsInstalled)");
+    wait_for_log(
+        &fixture,
+        "ovn-controller startup completed (FlowsInstalled)",
+    );
     let offset = fixture.agent_log().len();
-    fixture.stop_vswitchd(&pod, vswitchd);
-    let vswitchd = fixture.start_vswitchd_as_pid_1(&pod);
+    fixture.stop_vswitchd(vswitchd);
+    let vswitchd = fixture.start_vswitchd(&[]);
     wait_for_log_after(
-        fixture,
+        &fixture,
         "flow-restore-wait completed (FlowsInstalled)",
         offset,
     );
     fixture.wait_condition("OVSReady", "True/Running");
-    assert!(ofctl(fixture, &["dump-flows", "br-int", "table=0"]).contains("duration="));
+    assert!(ofctl(&fixture, &["dump-flows", "br-int", "table=0"]).contains("duration="));
     assert!(
         !vswitchd
             .log()
@@ -66,7 +65,7 @@ fn supports_custom_bridge_name() {
     let fixture = Fixture::applied("agent-bridge");
 
     fixture.set_external_ids(&["ovn-bridge=br-own"]);
-    let _vswitchd = fixture.start_vswitchd_as_pid_1(&fixture.pod_uid());
+    let _vswitchd = fixture.start_vswitchd(&[]);
     let _controller = fixture.start_ovn_controller();
     wait_for_log(
         &fixture,
@@ -80,7 +79,7 @@ fn handles_100k_flows() {
     let fixture = Fixture::applied("agent-many-flows");
     let node = fixture.world.node(NODE);
     fixture.vsctl(ADD_BRIDGE);
-    let _vswitchd = fixture.start_vswitchd_as_pid_1(&fixture.pod_uid());
+    let _vswitchd = fixture.start_vswitchd(&[]);
     fixture.wait_condition("OVSReady", "False/FlowRestoreWait");
 
     // The test takes the role of ovn-controller.
@@ -122,8 +121,7 @@ fn handles_100k_flows() {
 #[test]
 fn running_controller_refills_all_at_once() {
     let fixture = Fixture::applied_with_northd("agent-refill");
-    let pod = fixture.pod_uid();
-    let vswitchd = fixture.start_vswitchd_as_pid_1(&pod);
+    let vswitchd = fixture.start_vswitchd(&[]);
     let _controller = fixture.start_ovn_controller();
     wait_for_log(
         &fixture,
@@ -134,8 +132,8 @@ fn running_controller_refills_all_at_once() {
     assert!(flows > 5000, "{flows}");
 
     let offset = fixture.agent_log().len();
-    fixture.stop_vswitchd(&pod, vswitchd);
-    let _vswitchd = fixture.start_vswitchd_as_pid_1(&pod);
+    fixture.stop_vswitchd(vswitchd);
+    let _vswitchd = fixture.start_vswitchd(&[]);
     assert_eq!(fixture.wait_for_first_flows(), flows);
     wait_for_log_after(
         &fixture,
@@ -154,8 +152,7 @@ fn foreign_flows_do_not_end_the_wait() {
 
     // Without `fail-mode=secure`, the switch adds a flow itself.
     fixture.vsctl("add-br br-int");
-    let _vswitchd = fixture
-        .start_vswitchd_with_timers(&fixture.pod_uid(), &[Timer::new("WATCHDOG_TIMEOUT", 3000)]);
+    let _vswitchd = fixture.start_vswitchd(&[Timer::new("WATCHDOG_TIMEOUT", 3000)]);
     fixture.wait_for_first_flows();
     ofctl(&fixture, &["add-flow", "br-int", "priority=9,actions=drop"]);
 
@@ -167,8 +164,7 @@ fn not_ready_until_flows_installed() {
     let fixture = Fixture::applied("agent-late");
     let node = fixture.world.node(NODE);
     fixture.vsctl(ADD_BRIDGE);
-    let vswitchd = fixture
-        .start_vswitchd_with_timers(&fixture.pod_uid(), &[Timer::new("WATCHDOG_TIMEOUT", 1000)]);
+    let vswitchd = fixture.start_vswitchd(&[Timer::new("WATCHDOG_TIMEOUT", 1000)]);
     let condition = fixture.wait_condition("OVSReady", "False/FlowRestoreOverdue");
     assert!(
         vswitchd
@@ -203,18 +199,4 @@ fn not_ready_until_flows_installed() {
     ofctl(&fixture, &["del-flows", "br-int"]);
     ofctl(&fixture, &["add-flow", "br-int", "priority=0,actions=drop"]);
     fixture.wait_condition("ControllerReady", "True/Connected");
-}
-
-/// Users may combine sidecar mode with our entrypoints.
-#[test]
-fn external_agent_clears_flow_restore_wait() {
-    let mut fixture = Fixture::applied("agent-external-flag");
-    let agent = fixture.world.node_mut(NODE).agent.as_mut().unwrap();
-    agent.kill();
-    agent.command.arguments.retain(|flag| flag != "--operator");
-    agent.respawn();
-    fixture.wait_condition("Applied", "False/InvalidSettings");
-    fixture.patch_spec(serde_json::json!({"external": true}));
-    fixture.wait_applied();
-    assert_completes_warm_restart(&fixture);
 }

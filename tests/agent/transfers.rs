@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use test_support::daemon::{read_cpu_seconds, run};
 use test_support::kube_api::OVN_CHASSIS_NODE;
+use test_support::sidecar::system_id;
 use test_support::world::{DEFAULT_TIMEOUT, World};
 use test_support::{poll_steadily_until, poll_until_true};
 
@@ -37,6 +38,8 @@ impl Gateways {
             let spec = json!({
                 "chassisName": gateways.world.chassis,
                 "nodeName": node,
+                "external": true,
+                "systemID": system_id(node),
                 "nodeIP": gateways.ip(index),
                 "gateway": true,
                 "transferConnections": true,

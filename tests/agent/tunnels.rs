@@ -1,7 +1,6 @@
 //! After a restart of `ovs-vswitchd`, the node is ready once its BFD sessions are up again.
 
 use crate::fixture::{Fixture, NODE};
-use test_support::daemon::run;
 use test_support::poll_until;
 use test_support::world::DEFAULT_TIMEOUT;
 
@@ -9,8 +8,7 @@ use test_support::world::DEFAULT_TIMEOUT;
 fn waits_for_bfd_sessions() {
     let fixture = Fixture::applied("agent-tunnels");
     let node = fixture.world.node(NODE);
-    let pod = fixture.pod_uid();
-    let vswitchd = fixture.start_vswitchd_as_pid_1(&pod);
+    let vswitchd = fixture.start_vswitchd(&[]);
     fixture.wait_condition("OVSReady", "True/Running");
 
     // Avoid br-int: flow-restore-wait would wait for an ovn-controller, and none is running.
@@ -20,18 +18,10 @@ fn waits_for_bfd_sessions() {
              options:peer={peer} bfd:enable=true"
         ));
     }
-    let control = node
-        .ovs_rundir
-        .join("ovs-vswitchd.ctl")
-        .display()
-        .to_string();
 
     // One end comes up a packet before the other.
     poll_until("both ends of the session to be up", DEFAULT_TIMEOUT, || {
-        let output = run(
-            std::process::Command::new("ovs-appctl").args(["-t", &control, "bfd/show"]),
-            DEFAULT_TIMEOUT,
-        )?;
+        let output = fixture.appctl(&["bfd/show"])?;
         if output.matches("Local Session State: up").count() == 2 {
             Ok(())
         } else {
@@ -39,9 +29,9 @@ fn waits_for_bfd_sessions() {
         }
     });
 
-    fixture.stop_vswitchd(&pod, vswitchd);
+    fixture.stop_vswitchd(vswitchd);
     node.vsctl(&["--no-wait", "set", "interface", "far", "bfd:enable=false"]);
-    let _vswitchd = fixture.start_vswitchd_as_pid_1(&pod);
+    let _vswitchd = fixture.start_vswitchd(&[]);
     fixture.wait_condition("OVSReady", "False/BFDSessionsPending");
     node.vsctl(&["--no-wait", "set", "interface", "far", "bfd:enable=true"]);
     fixture.wait_condition("OVSReady", "True/Running");

@@ -12,9 +12,11 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use test_support::central::Topology;
 use test_support::daemon::{Daemon, run};
 use test_support::{poll_steadily_until, poll_until_true};
 
+use super::fixture::applied_node_with;
 use crate::fixture::{Fixture, NODE};
 
 const DEFAULT_FLOWS: &str = "1000 20000 100000";
@@ -56,13 +58,13 @@ fn time_without_new_flows() {
 }
 
 fn measure_size(size: usize) {
-    let mut fixture = Fixture::applied_with_northd(&format!("replace-{size}"));
+    let mut fixture = applied_node_with(&format!("replace-{size}"), Topology::default());
     let mut pod = Pod {
         uid: fixture.pod_uid(),
-        _daemons: vec![fixture.start_vswitchd_as_pid_1(&fixture.pod_uid())],
+        _daemons: vec![fixture.pod(&fixture.pod_uid()).start_vswitchd()],
         agent: fixture.world.node_mut(NODE).agent.take().unwrap(),
     };
-    let controller = fixture.start_ovn_controller();
+    let controller = fixture.pod("pod-ovn").start_ovn_controller();
     fixture.wait_condition("ControllerReady", "True/Connected");
     fixture.create_workloads(size);
     let tunnels = std::env::var("TUNNELS").map_or(Ok(0), |number| number.parse());
@@ -115,8 +117,8 @@ fn create_sessions(fixture: &Fixture, number: usize) {
 
 fn start_replacement(fixture: &mut Fixture, uid: String) -> Pod {
     fixture.world.node_mut(NODE).pod_uid.clone_from(&uid);
-    let database = fixture.start_hook(&uid, &["start", "ovsdb-server"]);
-    let vswitchd = fixture.start_vswitchd_as_pid_1(&uid);
+    let database = fixture.pod(&uid).start_database();
+    let vswitchd = fixture.pod(&uid).start_vswitchd();
     fixture.world.start_agent(NODE);
     Pod {
         uid,
@@ -126,8 +128,8 @@ fn start_replacement(fixture: &mut Fixture, uid: String) -> Pod {
 }
 
 fn stop_daemons(fixture: &Fixture, uid: &str) {
-    let hooks = ["ovsdb-server", "ovs-vswitchd"]
-        .map(|daemon| fixture.start_hook(uid, &["pre-stop", daemon]));
+    let hooks =
+        ["ovsdb-server", "ovs-vswitchd"].map(|daemon| fixture.pod(uid).start_pre_stop(daemon));
     for mut hook in hooks {
         assert!(hook.wait(TIMEOUT).success(), "{}", hook.log());
     }

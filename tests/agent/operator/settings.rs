@@ -4,6 +4,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
+use super::fixture::{applied_node, empty_node};
 use crate::fixture::{Fixture, NODE, lock_host_addresses};
 use test_support::daemon::run;
 use test_support::monitor::RowMonitor;
@@ -12,7 +13,7 @@ use test_support::world::DEFAULT_TIMEOUT;
 
 #[test]
 fn waits_for_system_id() {
-    let mut fixture = Fixture::new("agent-brown");
+    let mut fixture = empty_node("agent-brown");
 
     fixture.set_external_ids(&[
         "system-id=brownfield",
@@ -61,7 +62,7 @@ fn count_writes(monitor: &RowMonitor) -> usize {
 
 #[test]
 fn writes_only_managed_keys() {
-    let mut fixture = Fixture::new("agent-keys");
+    let mut fixture = empty_node("agent-keys");
     let foreign = [
         "ovn-bridge=br-int",
         "note=\"two words, and a \\\"quote\\\"\"",
@@ -119,22 +120,6 @@ fn writes_only_managed_keys() {
     assert_eq!(count_writes(&monitor), 2);
 }
 
-#[test]
-fn applies_changes_then_idles() {
-    let fixture = Fixture::applied("agent-quick");
-    for gateway in [true, false, true] {
-        fixture.patch_spec(json!({"gateway": gateway}));
-        fixture.wait_applied();
-        assert_eq!(
-            fixture.chassis_node()["status"]["observed"]["gateway"]
-                .as_bool()
-                .unwrap_or_default(),
-            gateway
-        );
-    }
-    fixture.assert_status_unchanged(&fixture.chassis_node());
-}
-
 fn transition_time(fixture: &Fixture, type_: &str) -> Value {
     let chassis_node = fixture.chassis_node();
     let conditions = chassis_node["status"]["conditions"].as_array().unwrap();
@@ -144,7 +129,7 @@ fn transition_time(fixture: &Fixture, type_: &str) -> Value {
 
 #[test]
 fn repairs_drift_with_backoff() {
-    let fixture = Fixture::applied("agent-drift");
+    let fixture = applied_node("agent-drift");
     let applied_since = transition_time(&fixture, "Applied");
 
     fixture.set_external_ids(&["ovn-remote=tcp:198.51.100.1:6642", "theirs=kept"]);
@@ -185,25 +170,8 @@ fn repairs_drift_with_backoff() {
 }
 
 #[test]
-fn reports_chassis_override() {
-    let fixture = Fixture::applied("agent-override");
-
-    fixture.set_external_ids(&["ovn-encap-type-id-a=vxlan"]);
-    let condition = fixture.wait_condition("Applied", "False/Overridden");
-    assert!(
-        condition.contains("ovn-encap-type-id-a=vxlan"),
-        "{condition}"
-    );
-    assert_eq!(fixture.chassis_node()["status"]["appliedHash"], Value::Null);
-    assert_eq!(fixture.external_ids()["ovn-encap-type-id-a"], "vxlan");
-
-    fixture.vsctl("remove open_vswitch . external_ids ovn-encap-type-id-a");
-    fixture.wait_applied();
-}
-
-#[test]
 fn rejects_invalid_settings() {
-    let fixture = Fixture::applied("agent-invalid");
+    let fixture = applied_node("agent-invalid");
     let before = fixture.external_ids();
 
     fixture.patch_spec(json!({"ovnRemote": "pssl:6642"}));
@@ -227,7 +195,7 @@ fn other_config(fixture: &Fixture) -> String {
 
 #[test]
 fn manages_extra_settings() {
-    let fixture = Fixture::applied("agent-named");
+    let fixture = applied_node("agent-named");
     assert_eq!(other_config(&fixture), "{n-revalidator-threads=\"2\"}");
 
     fixture.vsctl("set open_vswitch . other_config:hw-offload=true other_config:max-idle=5000");
@@ -336,7 +304,7 @@ fn encap_ip_tracks_node_addresses() {
     let _lock = lock_host_addresses();
     let first = Address::add("198.18.34.11/24");
     let _second = Address::add("198.18.34.12/24");
-    let fixture = Fixture::applied("agent-encap");
+    let fixture = applied_node("agent-encap");
 
     fixture.patch_spec(json!({"encapCIDRs": ["198.18.34.0/24"]}));
     wait_encap_ip(&fixture, "198.18.34.11");
@@ -365,4 +333,18 @@ fn encap_ip_tracks_node_addresses() {
 
     fixture.patch_spec(json!({"encapCIDRs": ["2001:db8:34::/64"]}));
     wait_encap_ip(&fixture, "2001:db8:34::11");
+}
+
+#[test]
+fn restores_lost_system_id() {
+    let mut fixture = applied_node("agent-lost");
+    let before = fixture.external_ids();
+    fixture.world.node_mut(NODE).wipe_database();
+    poll_until("all keys are back", DEFAULT_TIMEOUT, || {
+        if fixture.external_ids() == before {
+            Ok(())
+        } else {
+            Err("not yet")
+        }
+    });
 }

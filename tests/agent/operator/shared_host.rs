@@ -4,6 +4,7 @@ use std::process::Command;
 
 use serde_json::json;
 
+use super::fixture::{applied_node, empty_node};
 use crate::fixture::{Fixture, NODE};
 use test_support::binaries;
 use test_support::daemon::{Daemon, DaemonCommand, run};
@@ -36,23 +37,9 @@ fn start_cni(fixture: &Fixture) -> (Daemon, String) {
     (foreign, pid_file)
 }
 
-/// The downgrade warning and the end of `flow-restore-wait` depend on its answers.
-#[test]
-fn probes_shared_run_directory() {
-    let mut fixture = Fixture::applied("agent-shared-rundir");
-    let world = &mut fixture.world;
-    let node = world.nodes.get_mut(NODE).unwrap();
-    let _vswitchd = node.start_vswitchd();
-    node.ovn_rundir = node.ovs_rundir.clone();
-    node.start_ovn_controller(&world.central);
-
-    fixture.wait_condition("ControllerReady", "True");
-    assert!(fixture.chassis_node()["status"]["versions"]["ovn"].is_string());
-}
-
 #[test]
 fn reports_cni_started_later() {
-    let fixture = Fixture::applied("agent-late-cni");
+    let fixture = applied_node("agent-late-cni");
     let _vswitchd = fixture.world.node(NODE).start_vswitchd();
     fixture.wait_condition("OVSReady", "True");
     let (foreign, pid_file) = start_cni(&fixture);
@@ -69,7 +56,7 @@ fn reports_cni_started_later() {
 
 #[test]
 fn never_writes_foreign_database() {
-    let mut fixture = Fixture::new("agent-other-cni");
+    let mut fixture = empty_node("agent-other-cni");
     fixture.world.node_mut(NODE).database.kill();
     let (foreign, pid_file) = start_cni(&fixture);
     poll_until("the other CNI's database", DEFAULT_TIMEOUT, || {
@@ -129,7 +116,7 @@ fn never_writes_foreign_database() {
 
 #[test]
 fn rejoin_keeps_foreign_settings() {
-    let mut fixture = Fixture::applied("agent-rejoin");
+    let mut fixture = applied_node("agent-rejoin");
     fixture.world.node_mut(NODE).agent.as_mut().unwrap().kill();
     fixture
         .world
@@ -160,7 +147,7 @@ fn rejoin_keeps_foreign_settings() {
 
 #[test]
 fn reports_lost_database() {
-    let mut fixture = Fixture::applied("agent-db-loss");
+    let mut fixture = applied_node("agent-db-loss");
     let mapping = json!([{"physicalNetwork": "ext", "bridge": "br-ex"}]);
 
     fixture.patch_spec(json!({"bridgeMappings": mapping}));
@@ -188,83 +175,4 @@ fn reports_lost_database() {
 
     fixture.patch_spec(json!({"encapType": "vxlan"}));
     fixture.wait_condition("OVSReady", "True/Running");
-}
-
-#[test]
-fn reports_tunnel_error() {
-    let fixture = Fixture::applied("agent-tunnel-error");
-    let _vswitchd = fixture.world.node(NODE).start_vswitchd();
-    fixture.wait_condition("OVSReady", "True/Running");
-
-    // Errors of workload interfaces do not affect the node's readiness.
-    fixture.vsctl(
-        "--may-exist add-br br-int -- add-port br-int tap1 -- set interface tap1 type=geneve \
-         external_ids:iface-id=vm",
-    );
-    fixture.vsctl("add-port br-int ovn-b-0 -- set interface ovn-b-0 type=geneve");
-    let condition = fixture.wait_condition("OVSReady", "False/InterfaceError");
-    assert!(
-        condition.contains("ovn-b-0 on br-int: ")
-            && condition.contains("remote_ip")
-            && !condition.contains("tap1"),
-        "{condition}"
-    );
-    fixture
-        .world
-        .node(NODE)
-        .vsctl(&["set", "interface", "ovn-b-0", "options:remote_ip=192.0.2.7"]);
-    fixture.wait_condition("OVSReady", "True/Running");
-}
-
-fn add_port(fixture: &Fixture, name: &str, external_ids: &[&str]) {
-    let columns: Vec<String> = external_ids
-        .iter()
-        .map(|id| format!("external_ids:{id}"))
-        .collect();
-    fixture.vsctl(&format!(
-        "--may-exist add-br br-int -- add-port br-int {name} -- set interface {name} {}",
-        columns.join(" ")
-    ));
-}
-
-#[test]
-fn counts_only_virtual_machines() {
-    let fixture = Fixture::applied("agent-workloads");
-    fixture.wait_workloads(0);
-
-    add_port(
-        &fixture,
-        "tap-a",
-        &["iface-id=a", "attached-mac=\"fa:16:3e:00:00:01\""],
-    );
-    add_port(
-        &fixture,
-        "tap-b",
-        &[
-            "iface-id=b",
-            "vm-uuid=vm-b",
-            "attached-mac=\"fa:16:3e:00:00:02\"",
-        ],
-    );
-    add_port(
-        &fixture,
-        "tap-b2",
-        &["iface-id=b2", "vm-uuid=vm-b", "attached-mac=x"],
-    );
-    add_port(
-        &fixture,
-        "o-hm0",
-        &["iface-id=health-manager", "attached-mac=x"],
-    );
-    fixture
-        .world
-        .node(NODE)
-        .vsctl(&["set", "interface", "o-hm0", "type=internal"]);
-    add_port(&fixture, "ovnmeta", &["iface-id=ovnmeta-1"]);
-    add_port(&fixture, "eth1", &["note=mine"]);
-
-    fixture.wait_workloads(2);
-    let status = fixture.chassis_node()["status"].take();
-    assert_eq!(status["workloadPorts"], json!(["tap-a", "tap-b", "tap-b2"]));
-    assert_eq!(status["internalPorts"], json!(["o-hm0"]));
 }

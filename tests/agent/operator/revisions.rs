@@ -5,6 +5,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
+use super::fixture::applied_node_with;
 use crate::fixture::{Fixture, NODE};
 use test_support::binaries;
 use test_support::central::Topology;
@@ -76,7 +77,7 @@ fn restart_agent(fixture: &mut Fixture, kubeconfig: &str) {
 
 #[test]
 fn new_agent_reverts_without_api_server() {
-    let mut fixture = Fixture::applied_with_northd("agent-revert");
+    let mut fixture = applied_node_with("agent-revert", Topology::default());
     let _vswitchd = start_workload(&mut fixture);
     let good = fixture.world.central.southbound.addresses();
     let path = fixture.world.node(NODE).dir.join("agent.kubeconfig");
@@ -136,7 +137,7 @@ fn start_empty_southbound(fixture: &Fixture) -> (Daemon, String) {
 /// The empty cluster has a lower Raft index, so `ovn-controller` would reject it by itself.
 #[test]
 fn reverts_empty_southbound() {
-    let mut fixture = Fixture::applied_with_central("agent-empty", Topology::raft());
+    let mut fixture = applied_node_with("agent-empty", Topology::raft());
     let _vswitchd = start_workload(&mut fixture);
     let good = fixture.world.central.southbound.addresses();
     let (_server, empty) = start_empty_southbound(&fixture);
@@ -154,7 +155,7 @@ fn reverts_empty_southbound() {
 
 #[test]
 fn reverts_hostname_that_unbinds_workloads() {
-    let mut fixture = Fixture::applied_with_northd("agent-hostname");
+    let mut fixture = applied_node_with("agent-hostname", Topology::default());
     let _vswitchd = start_workload(&mut fixture);
     plug(&fixture, "deleted");
     // This port keeps most of the flows on the node.
@@ -184,7 +185,7 @@ fn reverts_hostname_that_unbinds_workloads() {
 
 #[test]
 fn workloads_may_leave_during_verification() {
-    let mut fixture = Fixture::applied_with_northd("agent-leave");
+    let mut fixture = applied_node_with("agent-leave", Topology::default());
     let _vswitchd = start_workload(&mut fixture);
     for port in ["unplugged", "migrated", "crashed"] {
         plug(&fixture, port);

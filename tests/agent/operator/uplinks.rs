@@ -3,6 +3,7 @@
 
 use serde_json::json;
 
+use super::fixture::{applied_node, empty_node};
 use crate::fixture::{Fixture, NODE, lock_host_addresses};
 use test_support::network::{Device, ip};
 use test_support::poll_until;
@@ -25,7 +26,7 @@ fn wait_ports(fixture: &Fixture, bridge: &str, expected: &str) {
 
 #[test]
 fn uplink_follows_spec_and_device() {
-    let mut fixture = Fixture::applied("agent-uplink");
+    let mut fixture = applied_node("agent-uplink");
     let _vswitchd = fixture.world.node(NODE).start_vswitchd();
     declare(&fixture, "br-typo", "oct-late");
     fixture.wait_applied();
@@ -75,7 +76,7 @@ fn refuses_interfaces_in_use() {
     ip("route add 2001:db8:35::/64 via fe80::1 dev oct-bgp");
     ip("link set oct-slave master oct-br");
 
-    let fixture = Fixture::applied("agent-refused");
+    let fixture = applied_node("agent-refused");
     let _vswitchd = fixture.world.node(NODE).start_vswitchd();
     declare(&fixture, "br-ex", "oct-ok");
     wait_ports(&fixture, "br-ex", "oct-ok");
@@ -101,7 +102,7 @@ fn refuses_interfaces_in_use() {
 fn tunnel_address_on_provider_bridge() {
     let _lock = lock_host_addresses();
     let _uplink = Device::veth("oct-encap");
-    let mut fixture = Fixture::new("agent-encap-bridge");
+    let mut fixture = empty_node("agent-encap-bridge");
     fixture.patch_spec(json!({"systemID": "id-a", "encapCIDRs": ["198.18.37.0/24"]}));
     declare(&fixture, "oct-br-ex", "oct-encap");
     fixture.world.start_agent(NODE);
