@@ -89,7 +89,9 @@ async fn start<'a>(
     child: &'a mut Option<Child>,
 ) -> anyhow::Result<&'a mut Child> {
     if daemon == Daemon::OvsdbServer {
-        return Ok(child.insert(spawn(command)?));
+        let child = child.insert(spawn(command)?);
+        node.restore_bfd_status(child).await;
+        return Ok(child);
     }
 
     if daemon == Daemon::OvnController {

@@ -5,6 +5,7 @@
 //! do. In both modes, the container's entrypoint is `ovn-chassis hook start`, which runs the
 //! daemon as its child.
 
+mod bfd_status;
 pub mod changes;
 pub mod computation;
 pub mod daemon;

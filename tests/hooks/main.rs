@@ -13,6 +13,7 @@
 
 mod chassis;
 mod containers;
+mod database_restart;
 mod integration_bridge;
 mod network;
 mod node;

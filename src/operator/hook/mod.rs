@@ -14,7 +14,6 @@
 //! - `ready` queries the daemons if the pod holds the node lock. For a replacement pod it checks
 //!   the certificate and the binaries.
 
-mod bfd_status;
 mod command_line;
 mod downgrade;
 pub mod migration;

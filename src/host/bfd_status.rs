@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::process::Child;
 use tokio::time::{Instant, sleep};
 
-use crate::host::node::LocalNode;
+use super::node::LocalNode;
 use crate::ovs::appctl::AppctlError;
 use crate::ovs::tunnels::mark_sessions_up;
 
