@@ -14,7 +14,8 @@ use test_support::timers::{IDLE_PERIOD, Timer};
 
 use crate::containers::{SWITCH, pre_stop, start_database, start_switch};
 use crate::node::{
-    CONTROLLER, Container, Node, VSWITCHD, appctl, flag, kill_process, ofctl, run, wait_until,
+    CONTROLLER, Container, Node, VSWITCHD, appctl, find_entrypoint, flag, kill_process, ofctl, run,
+    wait_until,
 };
 
 const MARKER: &str = "cookie=0x726573746f726564";
@@ -338,10 +339,10 @@ fn snapshot_is_stale_after_a_pod_without_hooks() {
         .run_as_pid_1(&format!("ovn-controller --pidfile {tls}"));
     wait_until("it has installed flows", || chassis.count_flows() > 0);
     chassis.set_southbound(ProxyMode::Cut);
-    drop((controller, switch));
-    wait_until("the daemons have exited", || {
-        chassis.node.pid(CONTROLLER).is_none() && chassis.node.pid(VSWITCHD).is_none()
-    });
+    for mut container in [controller, switch] {
+        kill_process(find_entrypoint(&container));
+        container.exit_code();
+    }
     chassis.restart();
 
     assert_waits_for_controller(&chassis, "another ovn-controller has run");
