@@ -25,7 +25,7 @@ fn reconnects_to_local_database() {
         system_id(NODE)
     );
 
-    fixture.patch_spec(json!({"gateway": true}));
+    fixture.patch_spec(json!({"gatewayFlag": true}));
     fixture.world.node_mut(NODE).database.respawn();
     fixture.wait_applied();
     assert_eq!(

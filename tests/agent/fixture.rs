@@ -114,7 +114,7 @@ impl Fixture {
         let phase = if is_gateway { "Active" } else { "ClearingFlag" };
         let status = json!({"lifecycle": {"phase": phase}});
         self.world.merge_node_status(NODE, status);
-        self.patch_spec(json!({"gateway": is_gateway}));
+        self.patch_spec(json!({"gatewayFlag": is_gateway}));
         self.wait_applied();
     }
 

@@ -13,7 +13,7 @@ fn applies_changes_then_idles() {
     let fixture = Fixture::applied("agent-quick");
     for is_gateway in [true, false, true] {
         fixture.set_gateway(is_gateway);
-        let observed = fixture.chassis_node()["status"]["observed"]["gateway"].take();
+        let observed = fixture.chassis_node()["status"]["observed"]["gatewayFlag"].take();
         assert_eq!(observed.as_bool().unwrap_or_default(), is_gateway);
     }
     fixture.assert_status_unchanged(&fixture.chassis_node());
@@ -60,7 +60,7 @@ fn rejects_a_chassis_without_external_pods() {
     let fixture = Fixture::applied("agent-wrong-mode");
     let before = fixture.external_ids();
 
-    fixture.patch_spec(json!({"external": false, "gateway": true}));
+    fixture.patch_spec(json!({"external": false, "gatewayFlag": true}));
     // The admission policy does not let this agent write the status of such a node.
     wait_for_count("has no spec.externalPods", 1, || fixture.agent_log());
     assert_eq!(fixture.external_ids(), before);

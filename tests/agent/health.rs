@@ -91,7 +91,7 @@ fn reports_lost_lacp_partner_and_bfd_peers() {
 fn gateway_reports_failed_tunnels_and_stays_ready() {
     let fixture = Fixture::applied("agent-peers");
     let _vswitchd = fixture.world.node(NODE).start_vswitchd();
-    fixture.patch_spec(json!({"role": "Gateway", "gateway": true}));
+    fixture.patch_spec(json!({"role": "Gateway", "gatewayFlag": true}));
 
     fixture.vsctl("--may-exist add-br br-int");
     for (peer, address) in [("far", "192.0.2.7"), ("odd", "192.0.2.999")] {

@@ -27,7 +27,7 @@ fn memory_kb(fixture: &Fixture) -> usize {
 fn peak_memory_under_changes(fixture: &Fixture) -> usize {
     let mut peak = 0;
     for round in 0..ROUNDS {
-        fixture.patch_spec(json!({"gateway": round % 2 == 0}));
+        fixture.patch_spec(json!({"gatewayFlag": round % 2 == 0}));
         fixture.wait_applied();
         peak = peak.max(memory_kb(fixture));
     }

@@ -41,7 +41,7 @@ impl Gateways {
                 "external": true,
                 "systemID": system_id(node),
                 "nodeIP": gateways.ip(index),
-                "gateway": true,
+                "gatewayFlag": true,
                 "transferConnections": true,
             });
             let world = &mut gateways.world;

@@ -15,7 +15,7 @@ fn only_lock_holder_writes() {
 
     // While the first agent is paused, neither writes, because its pod is still alive.
     first.pause();
-    fixture.patch_spec(json!({"gateway": true}));
+    fixture.patch_spec(json!({"gatewayFlag": true}));
     let world = &fixture.world;
     let mut pod = pod_manifest(NODE);
     pod["metadata"]["name"] = json!("second");

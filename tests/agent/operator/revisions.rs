@@ -83,7 +83,7 @@ fn new_agent_reverts_without_api_server() {
     let path = fixture.world.node(NODE).dir.join("agent.kubeconfig");
     let kubeconfig = fs::read_to_string(path).unwrap();
 
-    fixture.patch_spec(json!({"ovnRemote": "ssl:127.0.0.1:1", "gateway": true}));
+    fixture.patch_spec(json!({"ovnRemote": "ssl:127.0.0.1:1", "gatewayFlag": true}));
     fixture.wait_applied();
     let unreachable = kubeconfig.replace(&fixture.world.control_plane.url, "https://127.0.0.1:1");
     restart_agent(&mut fixture, &unreachable);
@@ -102,7 +102,7 @@ fn new_agent_reverts_without_api_server() {
     assert!(condition.contains(&change), "{condition}");
 
     // A drain does not wait for the correction.
-    fixture.patch_spec(json!({"gateway": false}));
+    fixture.patch_spec(json!({"gatewayFlag": false}));
     fixture.wait_applied();
     assert_eq!(fixture.world.node(NODE).external_id("ovn-cms-options"), "");
 }

@@ -29,7 +29,7 @@ fn waits_for_system_id() {
         observed,
         json!({
             "systemID": "brownfield",
-            "gateway": true,
+            "gatewayFlag": true,
             "cmsOptions": "enable-chassis-as-gw,az=1",
         })
     );
@@ -44,10 +44,10 @@ fn waits_for_system_id() {
     );
     fixture.wait_condition("Applied", "True/GatewayFlagKept");
 
-    fixture.patch_spec(json!({"gateway": true}));
+    fixture.patch_spec(json!({"gatewayFlag": true}));
     fixture.wait_applied();
 
-    fixture.patch_spec(json!({"gateway": false}));
+    fixture.patch_spec(json!({"gatewayFlag": false}));
     fixture.wait_applied();
     assert_eq!(fixture.external_ids()["ovn-cms-options"], "az=1");
 }
@@ -75,7 +75,7 @@ fn writes_only_managed_keys() {
     let monitor = RowMonitor::start(&socket, "Open_vSwitch", "Open_vSwitch", "external_ids");
     let mapping = json!([{"physicalNetwork": "physnet1", "bridge": "br-ex"}]);
 
-    fixture.patch_spec(json!({"systemID": "id-a", "gateway": true, "bridgeMappings": mapping}));
+    fixture.patch_spec(json!({"systemID": "id-a", "gatewayFlag": true, "bridgeMappings": mapping}));
     fixture.world.start_agent(NODE);
     fixture.wait_applied();
     let after = fixture.external_ids();
@@ -114,7 +114,7 @@ fn writes_only_managed_keys() {
     agent.kill();
     agent.respawn();
 
-    fixture.patch_spec(json!({"gateway": false}));
+    fixture.patch_spec(json!({"gatewayFlag": false}));
     fixture.wait_applied();
     assert_eq!(fixture.external_ids()["ovn-cms-options"], "b=2, a=1");
     assert_eq!(count_writes(&monitor), 2);
@@ -247,7 +247,7 @@ fn manages_extra_settings() {
     );
 
     // A value set by another client is kept until the administrator allows overwriting it.
-    fixture.patch_spec(json!({"otherConfig": {"max-idle": "10000"}, "gateway": true}));
+    fixture.patch_spec(json!({"otherConfig": {"max-idle": "10000"}, "gatewayFlag": true}));
     let condition = fixture.wait_condition("Applied", "False/SettingsDiffer");
     assert!(
         condition.contains("other_config:max-idle is 5000, would become 10000"),

@@ -73,7 +73,7 @@ fn never_writes_foreign_database() {
         .node(NODE)
         .vsctl(&["list", "open_vswitch", "."]);
 
-    fixture.patch_spec(json!({"systemID": "id-a", "gateway": true}));
+    fixture.patch_spec(json!({"systemID": "id-a", "gatewayFlag": true}));
     fixture.world.start_agent(NODE);
     for condition in ["Applied", "OVSReady", "ControllerReady"] {
         let condition = fixture.wait_condition(condition, "False/ForeignOpenVSwitch");
@@ -94,7 +94,7 @@ fn never_writes_foreign_database() {
         }
     });
 
-    fixture.patch_spec(json!({"gateway": false}));
+    fixture.patch_spec(json!({"gatewayFlag": false}));
     fixture.wait_condition("Applied", "False/ForeignOpenVSwitch");
     assert_eq!(
         fixture

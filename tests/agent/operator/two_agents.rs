@@ -45,7 +45,7 @@ fn takes_over_a_released_node_lock() {
         }
     });
 
-    fixture.patch_spec(json!({"gateway": true}));
+    fixture.patch_spec(json!({"gatewayFlag": true}));
     fixture.wait_applied();
     assert!(
         fixture.agent_log().contains("written: ovn-cms-options"),
@@ -66,6 +66,6 @@ fn takes_over_from_dead_pod() {
         .node_mut(NODE)
         .restart_database_in_pod("pod-2");
 
-    fixture.patch_spec(json!({"gateway": true}));
+    fixture.patch_spec(json!({"gatewayFlag": true}));
     fixture.wait_applied();
 }
