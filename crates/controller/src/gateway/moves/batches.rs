@@ -2,15 +2,15 @@
 //!
 //! The old gateway releases a port before the new one has its flows, and each port of a transaction
 //! waits for the flows of all others. But every transaction also has a fixed cost on the new
-//! gateway, which grows with the number of routers (see docs/measurements.md). More than about
-//! [`MAX_BATCHES`] make a move longer without shortening the gaps.
+//! gateway, which grows with the number of routers (see docs/measurements.md). So each further
+//! batch makes a move longer, and it has to end before a preStop hook gives up.
 
 use ovn_chassis_ovn::northbound::Step;
 
 /// The size of the first batch. If its successor claims nothing, only one router is affected.
 pub const FIRST_SIZE: usize = 1;
 /// The most batches that follow the first.
-const MAX_BATCHES: usize = 15;
+const MAX_BATCHES: usize = 5;
 /// Batches of this size are not divided further.
 const SMALL_SIZE: usize = 10;
 
@@ -51,9 +51,9 @@ mod tests {
     #[case(2, 1)]
     #[case(11, 10)]
     #[case(13, 6)]
-    #[case(151, 10)]
-    #[case(300, 20)]
-    #[case(1000, 67)]
+    #[case(51, 10)]
+    #[case(300, 60)]
+    #[case(1000, 200)]
     fn size_depends_on_the_total(#[case] total: usize, #[case] expected: usize) {
         assert_eq!(size(total), expected);
     }
