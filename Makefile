@@ -48,8 +48,9 @@ test-e2e: ## Test on three nodes with a kernel datapath (FILES=, ONLY=regex, KEE
 test-neutron: ## Test with Neutron writing to the Northbound database
 	@tests/run neutron
 
-chaos: packages tools ## Inject random changes and faults (DURATION=300 seconds, SEED=, SEEDS=)
-	$(CARGO_TEST) --test process -- --ignored --nocapture chaos::selected_sequences
+chaos: packages tools ## Inject random changes and faults (DURATION=300 seconds, SEED=, SEEDS=, OPERATOR=1)
+	$(CARGO_TEST) --test process -- --ignored --nocapture --exact \
+		$(if $(OPERATOR),operator::)chaos::selected_sequences
 
 model: ## Check gateway placement and rollouts against random histories (N=5000 per test)
 	MODEL_HISTORIES=$(or $(N),5000) $(CARGO_TEST) --lib -- model::tests:: tests::placement:: tests::rollouts::

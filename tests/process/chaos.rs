@@ -1,9 +1,15 @@
 //! Random sequences of changes and faults violate no invariant, and the cluster converges once the
 //! faults are lifted. A seed determines the sequence, but not the timing of the processes.
+//!
+//! The nodes run the pods of `manifests/sidecar`, with their real hooks and readiness. Their
+//! datapath is a dummy, so no flows outlast a restart and no connections are transferred.
 
 mod actions;
 pub mod cluster;
+mod daemon_set;
 mod invariants;
+mod kubelet;
+pub mod pods;
 mod snapshot;
 pub mod topology;
 
@@ -16,20 +22,23 @@ use crate::gateways::patch_spec;
 use crate::history;
 use actions::{Action, Fault, Labels};
 use cluster::Cluster;
+use daemon_set::DaemonSet;
 use invariants::Invariants;
+use pods::Pods;
 use snapshot::Snapshot;
 use topology::NODES;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 /// Allows for a rollout to all gateways after the longest hold-down that a sequence can cause.
-const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(240);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(360);
 /// How long [`Action::AwaitRollout`] waits at most. This is enough for one gateway.
 const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(35);
 const DEFAULT_DURATION: Duration = Duration::from_secs(300);
 
 /// What a run has done so far. It is printed if the run fails.
 struct Journal {
-    seed: Option<u64>,
+    /// The command that repeats the run.
+    command: Option<String>,
     started_at: Instant,
     lines: Vec<String>,
 }
@@ -46,24 +55,24 @@ impl Drop for Journal {
         if std::thread::panicking() {
             self.record("failed");
             eprintln!("--- the sequence failed:\n{}", self.lines.join("\n"));
-            if let Some(seed) = self.seed {
-                eprintln!("to repeat it, run: make chaos SEED={seed}");
+            if let Some(command) = &self.command {
+                eprintln!("to repeat it, run: {command}");
             }
         }
     }
 }
 
 // The journal is dropped last, so that it follows the diagnostics of the cluster.
-struct Run {
-    cluster: Cluster,
+struct Run<P> {
+    cluster: Cluster<P>,
     invariants: Invariants,
     journal: Journal,
 }
 
-impl Run {
+impl<P: Pods> Run<P> {
     fn start(seed: Option<u64>) -> Self {
         let journal = Journal {
-            seed,
+            command: seed.map(|seed| format!("{} SEED={seed}", P::COMMAND)),
             started_at: Instant::now(),
             lines: Vec::new(),
         };
@@ -87,7 +96,7 @@ impl Run {
         let mut result = Err(anyhow::anyhow!("a database has no leader"));
         loop {
             self.cluster.supervise();
-            if let Some(snapshot) = Snapshot::read(&self.cluster) {
+            if let Some(snapshot) = Snapshot::read(&mut self.cluster) {
                 self.invariants.check(&snapshot);
                 topology::schedule_gateways(&self.cluster.world, &snapshot);
                 result = goal(&snapshot);
@@ -140,7 +149,7 @@ impl Run {
 }
 
 /// Waits until `port-0`, whose gateways are `chaos-a` and `chaos-b`, has this host.
-fn wait_for_host(run: &mut Run, host: Option<&str>) {
+fn wait_for_host(run: &mut Run<DaemonSet>, host: Option<&str>) {
     run.wait_for(&format!("port-0 on {host:?}"), |snapshot| {
         let port = &snapshot.ports["port-0"];
         anyhow::ensure!(port.bound_to == host, "{port:?}");
@@ -167,8 +176,8 @@ fn failed_switch_then_unclaimed_return() {
     run.wait_for("convergence", invariants::check_converged);
 }
 
-fn run_sequence(seed: u64) {
-    let mut run = Run::start(Some(seed));
+pub fn run_sequence<P: Pods>(seed: u64) {
+    let mut run = Run::<P>::start(Some(seed));
     for (action, delay) in actions::generate(seed) {
         run.perform(action);
         let _ = run.watch(delay, |_| anyhow::bail!("no goal"));
@@ -185,14 +194,14 @@ fn run_sequence(seed: u64) {
 // generator changes.
 #[test]
 #[ignore = "takes minutes: run `make test-full`"]
-fn bad_bridge_then_park_and_crashes() {
-    run_sequence(157088);
+fn bad_bridge_then_crashes_park_and_pod_deletion() {
+    run_sequence::<DaemonSet>(200272);
 }
 
 #[test]
 #[ignore = "takes minutes: run `make test-full`"]
-fn uplink_loss_then_flapping_and_blocked_tunnels() {
-    run_sequence(98895);
+fn uplink_loss_then_blocked_tunnels_and_flapping() {
+    run_sequence::<DaemonSet>(164689);
 }
 
 /// Parses an environment variable that holds numbers, separated by spaces.
@@ -217,20 +226,25 @@ fn select_seeds() -> Box<dyn Iterator<Item = u64>> {
     Box::new((first..).take_while(move |_| Instant::now() < deadline))
 }
 
-#[test]
-#[ignore = "takes minutes: run `make chaos`"]
-fn selected_sequences() {
+pub fn run_selected_sequences<P: Pods>() {
     let mut failed = Vec::new();
     for seed in select_seeds() {
         let started_at = Instant::now();
-        match catch_unwind(|| run_sequence(seed)) {
+        match catch_unwind(|| run_sequence::<P>(seed)) {
             Ok(()) => println!("seed {seed} passed in {:.0?}", started_at.elapsed()),
             Err(_) => failed.push(seed.to_string()),
         }
     }
     assert!(
         failed.is_empty(),
-        "to repeat the failed sequences, run: make chaos SEEDS='{}'",
+        "to repeat the failed sequences, run: {} SEEDS='{}'",
+        P::COMMAND,
         failed.join(" ")
     );
+}
+
+#[test]
+#[ignore = "takes minutes: run `make chaos`"]
+fn selected_sequences() {
+    run_selected_sequences::<DaemonSet>();
 }

@@ -56,6 +56,7 @@ pub enum Action {
     Label(Node, Labels),
     /// The machine stops too.
     DeleteNode(Node),
+    DeletePod(Node),
     Park(Node),
     Unpark(Node),
     CutUplink(Node),
@@ -76,7 +77,7 @@ pub enum Action {
 pub enum Fault {
     /// `ovn-controller` gets `SIGSTOP`, and `SIGCONT` at the end.
     Hang,
-    /// `ovn-controller` responds, but claims and releases no port until the pods are replaced.
+    /// `ovn-controller` responds, but claims and releases no port. At the end, its pod is deleted.
     NoClaims,
     /// The node's tunnel packets are dropped.
     Tunnels,
@@ -119,7 +120,7 @@ impl Generator {
     fn add_choice(&mut self) {
         let node = self.rng.choose(&NODES);
         let downtime = Duration::from_millis(self.rng.choose(&DOWNTIMES_MS));
-        let action = match self.rng.below(21) {
+        let action = match self.rng.below(23) {
             0..=2 => self.change_labels(node),
             3 => {
                 self.flap_labels();
@@ -132,6 +133,7 @@ impl Generator {
             13 | 14 => Action::KillAgent(node, downtime),
             15 => Action::KillAgent(node, SILENCE),
             16..=19 => self.fail(node),
+            20 | 21 => Action::DeletePod(node),
             _ => Action::KillLeader(self.rng.choose(&[Schema::Northbound, Schema::Southbound])),
         };
         self.push(action, &DELAYS_MS);

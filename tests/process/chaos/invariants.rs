@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use anyhow::ensure;
 use test_support::kube_api::{condition, format_condition};
 
-use super::cluster::REVISION_KEY;
-use super::snapshot::{NodeState, Snapshot, parse_revision};
+use super::pods::Rollout;
+use super::snapshot::{NodeState, Snapshot};
 use super::topology::PORTS;
 
 /// How long a node must have been in a state before the controller is expected to act on it.
@@ -43,8 +43,12 @@ pub struct Invariants {
     allows_ports_without_gateway: bool,
     /// The preferred gateway of each port in the previous snapshot, if it could forward.
     working_gateways: BTreeMap<&'static str, &'static str>,
+    /// The node that each port was last bound to. A node whose switch stops releases its ports.
+    hosts: BTreeMap<&'static str, &'static str>,
     /// The bad revision that each node had in the previous snapshot.
     bad_revisions: BTreeMap<&'static str, Option<usize>>,
+    /// The interruption that each node had in the previous snapshot.
+    interruptions: BTreeMap<&'static str, Option<usize>>,
     /// The healthy node that received each bad revision.
     canaries: BTreeMap<usize, &'static str>,
     healthy: Timers,
@@ -64,26 +68,42 @@ impl Invariants {
         for port in PORTS {
             self.check_last_gateway(snapshot, port.name);
             self.check_outage(snapshot, port.name);
+            if let Some(node) = snapshot.ports[port.name].bound_to {
+                self.hosts.insert(port.name, node);
+            }
         }
 
         // A canary that has lost its uplink or its pods no longer shows whether a revision is bad.
         self.canaries
             .retain(|_, node| snapshot.nodes[node].is_connected);
         for (name, node) in &snapshot.nodes {
-            let previous = self.bad_revisions.insert(name, node.bad_revision).flatten();
-            if let Some(revision) = node.bad_revision
-                && previous != Some(revision)
-                && node.is_connected
-                && self.healthy.has_lasted(name, REACTION_PERIOD, snapshot.at)
+            let update = &node.update;
+            let was_healthy =
+                node.is_connected && self.healthy.has_lasted(name, REACTION_PERIOD, snapshot.at);
+
+            let previous = self.bad_revisions.insert(name, update.bad_revision);
+            if let Some(revision) = find_new(previous, update.bad_revision)
+                && was_healthy
             {
                 self.check_only_canary(name, revision);
+            }
+            self.check_canary_is_held_back(name, update.accepted_revision);
+
+            let previous = self.interruptions.insert(name, update.interruption);
+            if find_new(previous, update.interruption).is_some() && was_healthy {
                 self.check_ports_moved_first(snapshot, name);
             }
         }
 
         let now = snapshot.at;
         for (name, node) in &snapshot.nodes {
-            self.healthy.update(name, node.is_healthy(), now);
+            // A daemon that its hook stops too early must not excuse the node.
+            let stays_healthy = node.is_terminating
+                && node.is_connected
+                && !node.is_impaired
+                && self.healthy.has_lasted(name, Duration::ZERO, now);
+            self.healthy
+                .update(name, node.is_healthy() || stays_healthy, now);
             self.available.update(name, node.is_available(), now);
             self.without_uplink
                 .update(name, node.reports_lost_uplink(), now);
@@ -153,7 +173,17 @@ impl Invariants {
         );
     }
 
-    /// A gateway gets a bad revision only after its ports have moved, if they can.
+    /// This shows at once what would later let a bad revision reach a second node.
+    fn check_canary_is_held_back(&self, node: &str, accepted_revision: Option<usize>) {
+        if let Some(revision) = accepted_revision {
+            assert!(
+                self.canaries.get(&revision) != Some(&node),
+                "bad revision {revision} counts as working on {node}"
+            );
+        }
+    }
+
+    /// A gateway is interrupted only after its ports have moved, if they can.
     fn check_ports_moved_first(&self, snapshot: &Snapshot, node: &str) {
         for (port, state) in &snapshot.ports {
             let has_successor = state.priorities.keys().any(|other| {
@@ -162,14 +192,21 @@ impl Invariants {
                         .available
                         .has_lasted(other, REACTION_PERIOD, snapshot.at)
             });
-            let is_host =
-                state.bound_to == Some(node) && snapshot.preferred_gateway(port) == Some(node);
+            // A node that still forwards can finish a move that has begun.
+            let is_handing_over =
+                snapshot.nodes[node].can_forward && snapshot.preferred_gateway(port) != Some(node);
+            let is_host = self.hosts.get(port) == Some(&node) && !is_handing_over;
             assert!(
                 !(is_host && has_successor),
-                "{node} received a bad revision while it hosted {port}: {state:?}"
+                "{node} was interrupted while it hosted {port}: {state:?}"
             );
         }
     }
+}
+
+/// Returns `current`, unless a map already had that value.
+fn find_new(previous: Option<Option<usize>>, current: Option<usize>) -> Option<usize> {
+    current.filter(|_| previous.flatten() != current)
 }
 
 fn check_condition(snapshot: &Snapshot, type_: &str, reason: &str) -> anyhow::Result<()> {
@@ -181,26 +218,19 @@ fn check_condition(snapshot: &Snapshot, type_: &str, reason: &str) -> anyhow::Re
     Ok(())
 }
 
-/// Succeeds if the rollout of the current spec has completed, has failed or is blocked.
+/// Succeeds if the rollout of the current revision has completed, has failed or is blocked.
 pub fn check_rollout_has_ended(snapshot: &Snapshot) -> anyhow::Result<()> {
-    let chassis = &snapshot.chassis;
-    let is_current = chassis["status"]["observedGeneration"] == chassis["metadata"]["generation"];
-    let is_progressing = check_condition(snapshot, "RolloutReady", "RolloutProgressing").is_ok();
-    ensure!(
-        is_current && !is_progressing,
-        format_condition(chassis, "RolloutReady")
-    );
+    let is_progressing = snapshot.rollout == Ok(Rollout::Progressing);
+    ensure!(!is_progressing, "the rollout is in progress");
     Ok(())
 }
 
-/// Succeeds if all nodes are healthy gateways with the settings of the spec, no priority is
-/// lowered, and each port is on its preferred gateway.
+/// Succeeds if all nodes are healthy gateways with the current revision, no priority is lowered,
+/// and each port is on its preferred gateway.
 pub fn check_converged(snapshot: &Snapshot) -> anyhow::Result<()> {
-    let external_ids = &snapshot.chassis["spec"]["ovs"]["externalIDs"];
-    let revision = parse_revision(external_ids[REVISION_KEY].as_str());
     for (name, node) in &snapshot.nodes {
         ensure!(
-            node.is_available() && node.applied_revision == revision,
+            node.is_available() && node.applied_revision == Some(snapshot.revision),
             describe_node(name, node)
         );
     }
@@ -228,7 +258,11 @@ pub fn check_converged(snapshot: &Snapshot) -> anyhow::Result<()> {
         ensure!(!has_marker, "a priority is still saved: {row}");
     }
 
-    check_condition(snapshot, "RolloutReady", "RolloutComplete")?;
+    let rollout = &snapshot.rollout;
+    ensure!(
+        *rollout == Ok(Rollout::Complete),
+        "the rollout: {rollout:?}"
+    );
     check_condition(snapshot, "MaintenanceReady", "MaintenanceIdle")?;
     check_condition(snapshot, "Ready", "AllReady")
 }

@@ -9,8 +9,10 @@ use std::time::{Duration, Instant};
 use serde_json::{Deserializer, Value, json};
 use test_support::central::Database;
 use test_support::kube_api::condition;
+use test_support::node::SimNode;
 
-use super::cluster::{Cluster, REVISION_KEY};
+use super::cluster::{Cluster, Machine};
+use super::pods::{PodPhase, Pods, REVISION_KEY, Rollout, Update};
 use super::topology::{FOREIGN, GROUP_PORT, NODES, PORTS};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -21,23 +23,47 @@ const HEALTH_CONDITIONS: [&str; 4] = [
     "TunnelsReady",
 ];
 
+/// What matters in the Open vSwitch database of a node.
+pub struct LocalDatabase {
+    external_ids: BTreeMap<String, String>,
+    /// The `Port` row of the uplink, or null.
+    uplink: Value,
+}
+
+impl LocalDatabase {
+    fn read(node: &SimNode, machine: &Machine) -> Option<Self> {
+        let socket = node.ovs_rundir.join("db.sock");
+        let [root, ports] = select(&socket, "Open_vSwitch", ["Open_vSwitch", "Port"])?;
+        let mut ports = ports.into_iter();
+        let uplink = ports.find(|port| port["name"] == machine.uplink.name);
+        Some(Self {
+            external_ids: parse_map(&root.first()?["external_ids"]),
+            uplink: uplink.unwrap_or_default(),
+        })
+    }
+
+    fn external_id(&self, key: &str) -> &str {
+        self.external_ids.get(key).map_or("", String::as_str)
+    }
+}
+
 pub struct NodeState {
     /// The OVNChassisNode, or null.
     pub chassis_node: Value,
     pub system_id: String,
     pub is_registered: bool,
-    /// Whether its daemons run and its uplink and its tunnels work.
+    /// See [`Machine::is_connected`].
     pub is_connected: bool,
-    /// See [`Cluster::is_impaired`].
+    /// See [`Machine::is_impaired`].
     pub is_impaired: bool,
+    pub is_terminating: bool,
     pub deleted_at: Option<Instant>,
     pub has_gateway_flag: bool,
     /// The revision in its Open vSwitch database.
     pub applied_revision: Option<usize>,
     /// Whether it can forward packets, regardless of what it reports.
     pub can_forward: bool,
-    /// The revision in its spec, if that is a bad one.
-    pub bad_revision: Option<usize>,
+    pub update: Update,
 }
 
 impl NodeState {
@@ -57,7 +83,7 @@ impl NodeState {
             && self.has_gateway_flag
             && spec["role"] == "Gateway"
             && self.chassis_node["status"]["lifecycle"]["parking"].is_null()
-            && spec["currentUpdate"].is_null()
+            && !self.update.is_in_progress
             && self.chassis_node["status"]["lifecycle"]["phase"] == "Active"
     }
 
@@ -79,6 +105,10 @@ pub struct Snapshot {
     pub at: Instant,
     /// The OVNChassis.
     pub chassis: Value,
+    /// The revision that the nodes should have.
+    pub revision: usize,
+    /// See [`Pods::read_rollout`].
+    pub rollout: Result<Rollout, String>,
     pub nodes: BTreeMap<&'static str, NodeState>,
     pub ports: BTreeMap<&'static str, PortState>,
     /// The gateway rows of the nodes.
@@ -88,8 +118,8 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// Returns `None` while a database does not answer or has no leader.
-    pub fn read(cluster: &Cluster) -> Option<Self> {
+    /// Returns `None` while a central database does not answer or has no leader.
+    pub fn read(cluster: &mut Cluster<impl Pods>) -> Option<Self> {
         let world = &cluster.world;
         let [gateway_rows, group_rows] =
             select_from_leader(&world.central.northbound, ["Gateway_Chassis", "HA_Chassis"])?;
@@ -107,15 +137,14 @@ impl Snapshot {
 
         let mut nodes = BTreeMap::new();
         for name in NODES {
-            let socket = world.node(name).ovs_rundir.join("db.sock");
-            let [root, ports] = select(&socket, "Open_vSwitch", ["Open_vSwitch", "Port"])?;
-            let external_ids = parse_map(&root.first()?["external_ids"]);
-            foreign_data.insert(format!("{name}: {:?}", external_ids.get(FOREIGN)));
-            let uplink = &cluster.machines[name].uplink;
-            for port in ports.iter().filter(|port| port["name"] == uplink.name) {
-                foreign_data.insert(format!("{name}: {port}"));
+            let machine = cluster.machines.get_mut(name).unwrap();
+            if let Some(database) = LocalDatabase::read(world.node(name), machine) {
+                machine.database = Some(database);
             }
-            nodes.insert(name, read_node(cluster, name, &external_ids, &chassis));
+            let database = cluster.machines[name].database.as_ref()?;
+            foreign_data.insert(format!("{name}: {}", database.external_id(FOREIGN)));
+            foreign_data.insert(format!("{name}: {}", database.uplink));
+            nodes.insert(name, read_node(cluster, name, database, &chassis));
         }
 
         let mut ports = BTreeMap::new();
@@ -127,9 +156,12 @@ impl Snapshot {
             ports.insert(port.name, state);
         }
 
+        let object = world.chassis_object();
         Some(Self {
             at: Instant::now(),
-            chassis: world.chassis_object(),
+            revision: cluster.current_revision,
+            rollout: cluster.pods.read_rollout(&object),
+            chassis: object,
             nodes,
             ports,
             own_rows: rows.into_iter().filter(|row| !is_foreign(row)).collect(),
@@ -150,39 +182,33 @@ impl Snapshot {
 }
 
 fn read_node(
-    cluster: &Cluster,
+    cluster: &Cluster<impl Pods>,
     name: &str,
-    external_ids: &BTreeMap<&str, &str>,
+    database: &LocalDatabase,
     chassis: &[Value],
 ) -> NodeState {
     let machine = &cluster.machines[name];
     let chassis_node = cluster.world.chassis_node(name).unwrap_or_default();
-    let system_id = external_ids.get("system-id").copied().unwrap_or_default();
-    let cms_options = external_ids.get("ovn-cms-options");
-    let applied_revision = parse_revision(external_ids.get(REVISION_KEY).copied());
-    let desired_revision =
-        parse_revision(chassis_node["spec"]["externalIDs"][REVISION_KEY].as_str());
+    let system_id = database.external_id("system-id");
+    let cms_options = database.external_id("ovn-cms-options");
+    let applied_revision: Option<usize> = database.external_id(REVISION_KEY).parse().ok();
 
     let is_registered = chassis.iter().any(|row| row["name"] == system_id);
     let is_connected = machine.is_connected();
-    let has_good_settings =
-        applied_revision.is_some_and(|index| cluster.revisions[index].is_good());
+    let has_good_settings = applied_revision.is_some_and(|index| cluster.revisions[index].is_good);
     NodeState {
+        update: cluster.pods.read_update(name, &chassis_node),
         chassis_node,
         system_id: system_id.to_owned(),
         is_registered,
         is_connected,
-        is_impaired: cluster.is_impaired(name),
+        is_impaired: machine.is_impaired(),
+        is_terminating: matches!(machine.phase, PodPhase::Terminating | PodPhase::Stopped),
         deleted_at: machine.deleted_at,
-        has_gateway_flag: cms_options.is_some_and(|text| text.contains("enable-chassis-as-gw")),
+        has_gateway_flag: cms_options.contains("enable-chassis-as-gw"),
         applied_revision,
-        can_forward: is_registered && is_connected && has_good_settings,
-        bad_revision: desired_revision.filter(|index| !cluster.revisions[*index].is_good()),
+        can_forward: is_registered && is_connected && machine.has_switch() && has_good_settings,
     }
-}
-
-pub fn parse_revision(text: Option<&str>) -> Option<usize> {
-    text?.parse().ok()
 }
 
 fn find_priorities(
@@ -228,10 +254,10 @@ fn is_foreign(row: &Value) -> bool {
 }
 
 /// Parses an OVSDB map of strings, which has the form `["map", [[KEY, VALUE], ...]]`.
-fn parse_map(value: &Value) -> BTreeMap<&str, &str> {
+fn parse_map(value: &Value) -> BTreeMap<String, String> {
     let pairs = value[1].as_array().into_iter().flatten();
     pairs
-        .filter_map(|pair| Some((pair[0].as_str()?, pair[1].as_str()?)))
+        .filter_map(|pair| Some((pair[0].as_str()?.into(), pair[1].as_str()?.into())))
         .collect()
 }
 

@@ -4,12 +4,14 @@
 use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use test_support::daemon::{Daemon, run};
+use serde_json::{Value, json};
+use test_support::daemon::{CommandError, Daemon, run};
 use test_support::network::{Device, Namespace, ip};
 use test_support::node::SimNode;
 use test_support::world::{DEFAULT_TIMEOUT, World};
 use test_support::{Mode, poll_until};
 
+use super::pods::{Revision, find_control_socket};
 use super::snapshot::Snapshot;
 
 pub const NODES: [&str; 3] = ["chaos-a", "chaos-b", "chaos-c"];
@@ -18,7 +20,7 @@ pub const FOREIGN: &str = "foreign";
 /// The only port that uses an HA chassis group. The group has the same name.
 pub const GROUP_PORT: &str = "port-1";
 /// The address that the gateways probe.
-pub const ROUTER_ADDRESS: &str = "203.0.113.1";
+const ROUTER_ADDRESS: &str = "203.0.113.1";
 
 /// A gateway port, and the priority that the CMS gives to each of its gateways.
 pub struct Port {
@@ -51,16 +53,27 @@ fn vsctl(node: &SimNode, command: &str) {
     node.vsctl(&Vec::from_iter(command.split_whitespace()));
 }
 
+fn try_appctl(node: &SimNode, command: &str) -> Result<String, CommandError> {
+    let mut appctl = Command::new("ovs-appctl");
+    appctl
+        .arg("-t")
+        .arg(find_control_socket(&node.ovs_rundir, "ovs-vswitchd"))
+        .args(command.split_whitespace());
+    run(&mut appctl, DEFAULT_TIMEOUT)
+}
+
 /// Retries until `ovs-vswitchd` has started and created the device that the command refers to.
 fn appctl(node: &SimNode, command: &str) {
-    poll_until(command, DEFAULT_TIMEOUT, || {
-        let mut appctl = Command::new("ovs-appctl");
-        appctl
-            .arg("-t")
-            .arg(node.ovs_rundir.join("ovs-vswitchd.ctl"))
-            .args(command.split_whitespace());
-        run(&mut appctl, DEFAULT_TIMEOUT)
-    });
+    poll_until(command, DEFAULT_TIMEOUT, || try_appctl(node, command));
+}
+
+/// Returns the entry of a revision's network in `spec.bridgeMappings`.
+pub fn bridge_mapping(revision: &Revision) -> Value {
+    json!({
+        "physicalNetwork": revision.network,
+        "bridge": revision.bridge,
+        "probe": {"address": ROUTER_ADDRESS},
+    })
 }
 
 /// Creates a provider network with one workload for each node, and the routers of [`PORTS`].
@@ -216,13 +229,11 @@ impl Default for Uplink {
 }
 
 impl Uplink {
-    pub fn set_carrier(&self, node: &SimNode, is_up: bool) {
-        let name = &self.name;
+    /// Fails if `ovs-vswitchd` does not run.
+    pub fn set_carrier(&self, node: &SimNode, is_up: bool) -> Result<(), CommandError> {
         let state = if is_up { "up" } else { "down" };
-        appctl(
-            node,
-            &format!("netdev-dummy/set-admin-state {name} {state}"),
-        );
+        let command = format!("netdev-dummy/set-admin-state {} {state}", self.name);
+        try_appctl(node, &command).map(drop)
     }
 
     /// Drops or answers the probe. The carrier stays.

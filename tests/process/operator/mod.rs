@@ -3,6 +3,7 @@
 mod central_ref;
 mod certificate_rotation;
 mod certificates;
+mod chaos;
 mod cobaltcore;
 mod deletion_policy;
 mod docs_examples;
