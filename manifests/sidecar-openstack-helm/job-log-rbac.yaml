@@ -1,0 +1,1 @@
+../sidecar/job-log-rbac.yaml
