@@ -1,5 +1,5 @@
-# What both examples of sidecar mode have to pass. node-a is the active gateway and node-b the
-# standby.
+# Fixtures for sidecar mode, and what both of its examples have to pass. node-a is the active gateway
+# and node-b the standby.
 
 source "$(dirname "${BASH_SOURCE[0]}")/helpers.bash"
 source "$REPO/benches/packet-loss/strategies/sidecar.bash"
@@ -10,6 +10,9 @@ deploy_example() {
   create_topology
   ensure_gateways node-a:30 node-b:20
 }
+
+# pod_field NODE JSONPATH
+pod_field() { get_pods --field-selector "spec.nodeName=$1" -o jsonpath="{.items[*]$2}"; }
 
 assert_park_keeps_traffic() {
   start_flows 'east-west:vm1>vm2' 'north-south:vm3>outside'

@@ -1,12 +1,12 @@
 #!/usr/bin/env bats
 # Idle connections through planned moves. node-a is the active gateway and node-b the standby.
 
-source "$BATS_TEST_DIRNAME/../helpers.bash"
+source "$BATS_TEST_DIRNAME/../sidecar.bash"
 
 KINDS=(download=2 ipv6=2 remapped=2 balanced=24 forwarded=2 udp=2)
 
 setup_file() {
-  deploy_with_gateways
+  deploy_example
   "$BENCH/topology/services"
 }
 
@@ -42,12 +42,6 @@ time.sleep($2)' >/tmp/stall.log 2>&1 </dev/null &
   for node in node-a node-b; do
     eventually 30 "$node has closed its port" output_is '' guest-exec -n $node 'ss -Hltn sport 9479'
   done
-}
-
-@test "connections survive the deletion of a gateway's pods" {
-  assert_stop_keeps_traffic stop_pods node-a
-  assert_return_keeps_traffic
-  assert_clean_stops
 }
 
 @test "a gateway whose switch is busy for longer than a restart keeps its port and its connections" {

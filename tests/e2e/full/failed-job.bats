@@ -1,10 +1,10 @@
 #!/usr/bin/env bats
 # The drain guide's steps for a failed Job, including the log that a kubelet serves for it.
 
-source "$BATS_TEST_DIRNAME/../helpers.bash"
+source "$BATS_TEST_DIRNAME/../sidecar.bash"
 
 setup_file() {
-  deploy --set 'extraArgs={--job-deadline-seconds=30}'
+  install_example --set 'extraArgs={--job-deadline-seconds=30}'
   set_roles node-a node-a
 }
 

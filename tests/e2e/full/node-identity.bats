@@ -1,10 +1,10 @@
 #!/usr/bin/env bats
 # The admission policy that keeps a node's own identity from writing our labels and annotations.
 
-source "$BATS_TEST_DIRNAME/../helpers.bash"
+source "$BATS_TEST_DIRNAME/../sidecar.bash"
 
 setup_file() {
-  deploy
+  install_example
   set_roles node-a ''
 }
 

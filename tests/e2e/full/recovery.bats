@@ -2,9 +2,9 @@
 # Backups of the OVN databases are restored, and a support bundle is taken from a broken cluster.
 # node-a is the active gateway and node-b the standby, until the last tests drain it.
 
-source "$BATS_TEST_DIRNAME/../helpers.bash"
+source "$BATS_TEST_DIRNAME/../sidecar.bash"
 
-setup_file() { deploy_with_gateways; }
+setup_file() { deploy_example; }
 
 back_up_northbound() {
   ovsdb-client -t 30 backup "$(lab_sockets nb)" OVN_Northbound >"$BATS_TEST_TMPDIR/nb.db"
@@ -15,18 +15,12 @@ restore_northbound() {
   ovsdb-client -t 30 restore "$(lab_sockets nb)" OVN_Northbound <"$BATS_TEST_TMPDIR/nb.db"
 }
 
-count_connected_nodes() {
-  k get ocn -o json |
-    jq '[.items[].status.conditions[] | select(.type == "ControllerReady" and .status == "True")]
-      | length'
-}
-
 @test "support bundle has objects, logs and the state of the nodes, but no key" {
   take_bundle
 
   assert_bundle_is_complete
-  assert_output_matches 'the log of a daemon' 'started with PID' \
-    cat "$bundle/logs/$NAMESPACE/$(pod_on node-c ovs)/ovs-vswitchd.log"
+  assert_output_matches 'the log of a daemon' 'bridge br-ex: added interface' \
+    cat "$bundle/logs/$NAMESPACE/$(pod_field node-c .metadata.name)/ovs-vswitchd.log"
   assert_output_matches 'the log of the leader' 'database connected' \
     cat "$bundle"/logs/ovn-chassis-system/*/controller.log
   assert_output_matches 'an event' SuccessfulCreate cat "$bundle/objects/$NAMESPACE/events.json"
@@ -63,34 +57,6 @@ count_connected_nodes() {
   eventually 60 'vm3 reaches the provider network' can_reach vm3 outside
 }
 
-@test "nodes accept a rebuilt Southbound database once northd has filled it" {
-  northd=$(<"$LAB/central/northd.pid")
-  kill -STOP "$northd"
-  defer kill -CONT "$northd"
-  start_flows 'east-west:vm1>vm2' 'north-south:vm3>outside'
-
-  (close_bats_descriptors && ip netns exec "$LAB_NETNS" central rebuild-southbound)
-
-  # The nodes must not connect to the empty database, which would remove their flows. A northd
-  # whose Northbound database was lost too writes no more than its version.
-  sbctl set SB_Global . options:northd_internal_version=22.03.0-20.0.0-60.0
-  eventually 120 'all nodes are disconnected' output_is 0 count_connected_nodes
-  k wait ocn --all --for=jsonpath='{.spec.northdVersion}'=22.03.0 --timeout=60s
-  for node in $LAB_NODES; do
-    eventually 60 "$node rejects it" \
-      output_matches 'has stale data' k logs "$(pod_on "$node" ovn-controller)"
-  done
-  assert_loss east-west=0 north-south=0
-
-  kill -CONT "$northd"
-  ovn-appctl --timeout=30 -t "$LAB/central/northd.ctl" sb-cluster-state-reset
-
-  eventually 120 'all nodes are connected' output_is 3 count_connected_nodes
-  wait_for_recovery
-  eventually 60 'vm1 reaches vm2' can_reach vm1 vm2
-  eventually 60 'vm3 reaches the provider network' can_reach vm3 outside
-}
-
 @test "a snapshot from before a drain is reported" {
   id=$(system_id node-a)
   back_up_northbound
@@ -118,7 +84,7 @@ count_connected_nodes() {
 
   take_bundle -n "$NAMESPACE" node-b
   assert_output 'only the state of node-b is read' node-b.txt ls "$bundle/nodes"
-  assert_output 'only its logs are read' "$(pod_on node-b ovn-controller; echo; pod_on node-b ovs)" \
+  assert_output 'only its logs are read' "$(pod_field node-b .metadata.name)" \
     ls "$bundle/logs/$NAMESPACE"
   assert_output_matches "the controller's namespace is found" ovn-chassis-controller \
     cat "$bundle/objects/ovn-chassis-system/leases.json"

@@ -10,8 +10,6 @@ setup_file() {
   k patch daemonset/chassis -p '{"spec": {"updateStrategy": {"type": "OnDelete", "rollingUpdate": null}}}'
 }
 
-pod_field() { get_pods --field-selector "spec.nodeName=$1" -o jsonpath="{.items[*]$2}"; }
-
 pod_readiness() { pod_field "$1" ".status.conditions[?(@.type=='Ready')].status"; }
 
 # container_log NODE CONTAINER
