@@ -190,6 +190,19 @@ impl Installation {
         nodes
     }
 
+    /// Returns the names of the chassis pods in a namespace, and those of their owners.
+    fn workload_names(&self, namespace: &str) -> Vec<String> {
+        let mut names = BTreeSet::new();
+        for pod in self.daemon_pods.values().flatten() {
+            if pod.namespace().as_deref() == Some(namespace) {
+                let owners = pod.owner_references().iter();
+                names.extend(owners.map(|owner| owner.name.clone()));
+                names.insert(pod.name_any());
+            }
+        }
+        Vec::from_iter(names)
+    }
+
     /// Returns `None` without an OVNChassis, or if its nodes are unknown.
     fn format_status(&self) -> Option<String> {
         let nodes = self.chassis_nodes.as_ref()?;
@@ -211,7 +224,8 @@ impl Installation {
 
         let chassis_names: Vec<_> = self.chassis.iter().map(ResourceExt::name_any).collect();
         for namespace in &self.namespaces {
-            let queries = Query::for_namespace(namespace, &chassis_names);
+            let workload_names = self.workload_names(namespace);
+            let queries = Query::for_namespace(namespace, &chassis_names, &workload_names);
             requests.extend(queries.map(|query| query.fetch(client).boxed_local()));
         }
 

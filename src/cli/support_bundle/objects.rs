@@ -22,9 +22,37 @@ pub struct Query {
     path: String,
     url: String,
     params: ListParams,
-    /// If not empty, only objects whose name starts with one of these are kept, and the Events of
-    /// such objects and of our kinds.
-    name_prefixes: Vec<String>,
+    filter: Filter,
+}
+
+/// Which objects of a list are kept.
+enum Filter {
+    All,
+    /// Those with our label, and those with one of these names.
+    LabelOrNames(Vec<String>),
+    /// Those whose name starts with one of these, and the Events of such objects and of our kinds.
+    Prefixes(Vec<String>),
+}
+
+impl Filter {
+    fn keeps(&self, object: &Value) -> bool {
+        let text = |pointer| object.pointer(pointer).and_then(Value::as_str);
+        let name = text("/metadata/name").unwrap_or_default();
+        match self {
+            Self::All => true,
+            Self::LabelOrNames(names) => {
+                let labels = object.pointer("/metadata/labels");
+                let label = labels.and_then(|labels| labels.get(NAME_LABEL));
+                label.is_some_and(|label| label == APP_NAME) || names.iter().any(|own| own == name)
+            }
+            Self::Prefixes(prefixes) => {
+                let kind = text("/involvedObject/kind");
+                // The name of an Event starts with that of its object.
+                kind.is_some_and(|kind| kind.starts_with("OVN"))
+                    || prefixes.iter().any(|prefix| name.starts_with(prefix))
+            }
+        }
+    }
 }
 
 impl Query {
@@ -34,7 +62,7 @@ impl Query {
             path: format!("objects/{directory}{}.json", K::plural(&())),
             url: K::url_path(&(), namespace),
             params: ListParams::default(),
-            name_prefixes: Vec::new(),
+            filter: Filter::All,
         }
     }
 
@@ -44,27 +72,38 @@ impl Query {
     }
 
     /// Returns the queries for a namespace, which may also hold the objects of other programs.
-    pub fn for_namespace(namespace: &str, chassis_names: &[String]) -> [Self; 10] {
+    /// `workload_names` are those of the chassis pods and their DaemonSets, which need not have
+    /// our label.
+    pub fn for_namespace(
+        namespace: &str,
+        chassis_names: &[String],
+        workload_names: &[String],
+    ) -> [Self; 10] {
         let namespace = Some(namespace);
         let by_label = |query: Self| Self {
             params: ListParams::default().labels(&label_selector()),
             ..query
         };
-        let by_name = |query: Self| Self {
-            name_prefixes: [chassis_names, &[APP_NAME.to_owned()]].concat(),
+        let by_label_or_name = |query: Self| Self {
+            filter: Filter::LabelOrNames(workload_names.to_vec()),
+            ..query
+        };
+        let prefixes = [chassis_names, workload_names, &[APP_NAME.to_owned()]].concat();
+        let by_prefix = |query: Self| Self {
+            filter: Filter::Prefixes(prefixes.clone()),
             ..query
         };
         [
             Self::new::<OVNChassis>(namespace),
             Self::new::<OVNChassisNode>(namespace),
             Self::new::<OVNCentral>(namespace),
-            by_label(Self::new::<Pod>(namespace)),
-            by_label(Self::new::<DaemonSet>(namespace)),
+            by_label_or_name(Self::new::<Pod>(namespace)),
+            by_label_or_name(Self::new::<DaemonSet>(namespace)),
             by_label(Self::new::<Deployment>(namespace)),
             by_label(Self::new::<Job>(namespace)),
             by_label(Self::new::<ConfigMap>(namespace)),
-            by_name(Self::new::<Lease>(namespace)),
-            by_name(Self::new::<Event>(namespace)),
+            by_prefix(Self::new::<Lease>(namespace)),
+            by_prefix(Self::new::<Event>(namespace)),
         ]
     }
 
@@ -83,22 +122,9 @@ impl Query {
         let mut list: Value = serde_json::from_str(&text)?;
         let items = list.get_mut("items").and_then(Value::as_array_mut);
         let mut objects = items.map(std::mem::take).unwrap_or_default();
-        objects.retain(|object| self.is_wanted(object));
+        objects.retain(|object| self.filter.keeps(object));
         objects.iter_mut().for_each(remove_bulky_fields);
         Ok(serde_json::to_string_pretty(&objects)? + "\n")
-    }
-
-    fn is_wanted(&self, object: &Value) -> bool {
-        let text = |pointer| object.pointer(pointer).and_then(Value::as_str);
-        // The name of an Event starts with that of its object.
-        let name = text("/metadata/name").unwrap_or_default();
-        let is_our_event = text("/involvedObject/kind").is_some_and(|kind| kind.starts_with("OVN"));
-        self.name_prefixes.is_empty()
-            || is_our_event
-            || self
-                .name_prefixes
-                .iter()
-                .any(|prefix| name.starts_with(prefix))
     }
 }
 

@@ -16,6 +16,9 @@ restore_northbound() {
 }
 
 @test "support bundle has objects, logs and the state of the nodes, but no key" {
+  k run unrelated --image="$LAB_IMAGE" --overrides='{"spec": {"schedulerName": "none"}}'
+  defer k delete pod unrelated
+
   take_bundle
 
   assert_bundle_is_complete
@@ -24,6 +27,12 @@ restore_northbound() {
   assert_output_matches 'the log of the leader' 'database connected' \
     cat "$bundle"/logs/ovn-chassis-system/*/controller.log
   assert_output_matches 'an event' SuccessfulCreate cat "$bundle/objects/$NAMESPACE/events.json"
+  assert_output 'the DaemonSet' chassis \
+    jq -r '.[].metadata.name' "$bundle/objects/$NAMESPACE/daemonsets.json"
+  assert_output 'its pods, and no others' 'chassis chassis chassis' \
+    jq -r 'map(.metadata.labels.app) | join(" ")' "$bundle/objects/$NAMESPACE/pods.json"
+  assert_output_matches "the controller's pods" ovn-chassis-controller \
+    cat "$bundle/objects/ovn-chassis-system/pods.json"
   assert_output_matches 'the versions' '^node-b +gateway .* 3\.[0-9]' cat "$bundle/status.txt"
 
   for text in 'PRIVATE KEY' "$(k get secret ovn-client -o jsonpath='{.data.tls\.key}')"; do
