@@ -8,7 +8,7 @@ EXAMPLE_FILTER=''
 get_pods() { k get pods -l app=chassis "$@"; }
 
 # The certificates of the lab's databases do not contain their IP addresses.
-install_controller() { install-chart --set ovsdbVerify=chain "$@"; }
+install_controller() { install-chart --set ovsdbVerify=chain; }
 
 # adapt_manifests FILE...: prints them with the lab's image, databases and upstream router.
 adapt_manifests() {
@@ -23,12 +23,6 @@ adapt_manifests() {
 }
 
 print_example() { adapt_manifests "$REPO/manifests/$EXAMPLE"/*.yaml; }
-
-# install_example [HELM_ARGUMENT...]: does not label any node.
-install_example() {
-  install_controller "$@"
-  print_example | kubectl apply -f -
-}
 
 install_daemons() {
   install_controller

@@ -4,7 +4,8 @@
 source "$BATS_TEST_DIRNAME/../sidecar.bash"
 
 setup_file() {
-  install_example --set 'extraArgs={--job-deadline-seconds=30}'
+  install-chart --set ovsdbVerify=chain --set 'extraArgs={--job-deadline-seconds=30}'
+  print_example | kubectl apply -f -
   set_roles node-a node-a
 }
 

@@ -4,7 +4,8 @@
 source "$BATS_TEST_DIRNAME/../sidecar.bash"
 
 setup_file() {
-  install_example
+  install_controller
+  print_example | kubectl apply -f -
   set_roles node-a ''
 }
 

@@ -1,4 +1,5 @@
 #!/usr/bin/env bats
+# shellcheck disable=SC2154 # take_bundle sets $bundle
 # Backups of the OVN databases are restored, and a support bundle is taken from a broken cluster.
 # node-a is the active gateway and node-b the standby, until the last tests drain it.
 
