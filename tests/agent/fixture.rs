@@ -11,6 +11,7 @@ use test_support::central::Topology;
 use test_support::daemon::{CommandError, Daemon, DaemonCommand, run};
 use test_support::kube_api::{self, OVN_CHASSIS_NODE, resource_version};
 use test_support::logs::{wait_for_count, wait_for_next_run};
+use test_support::namespaces::{UNSHARE, WITH_DATAPATH};
 use test_support::sidecar::system_id;
 use test_support::timers::Timer;
 use test_support::world::{DEFAULT_TIMEOUT, LOG_FILTER, World};
@@ -18,20 +19,9 @@ use test_support::{binaries, poll_steadily_until, poll_until};
 
 pub const NODE: &str = "node-a";
 
-/// Runs a command as PID 1 of a new PID namespace, as in a container.
-pub const UNSHARE: [&str; 5] = ["unshare", "--pid", "--fork", "--kill-child", "--mount-proc"];
 /// The flags with which `ovs-vswitchd` leaves the host's kernel alone.
 pub const DUMMY_DATAPATH: [&str; 2] = ["--enable-dummy=system", "--disable-system"];
 
-/// Runs a command in a network namespace that seems to have a kernel datapath.
-const WITH_DATAPATH: [&str; 6] = [
-    "unshare",
-    "--net",
-    "sh",
-    "-c",
-    r#"ip link add ovs-system type veth && exec "$@""#,
-    "sh",
-];
 const WORKLOAD_PORTS: usize = 20;
 /// Each ACL has two flows for each address.
 const ADDRESSES_PER_ACL: usize = 50;

@@ -4,12 +4,11 @@
 use std::fs::File;
 use std::path::Path;
 
+use test_support::namespaces::{UNSHARE, WITH_DATAPATH};
 use test_support::timers::Timer;
 use test_support::world::LOG_FILTER;
 
-use crate::node::{
-    CONTROLLER, Container, Node, OVSDB, Outcome, UNSHARE, VSWITCHD, wait_until, wrap,
-};
+use crate::node::{CONTROLLER, Container, Node, OVSDB, Outcome, VSWITCHD, wait_until, wrap};
 
 pub const DATABASE: &str = "ovsdb-server $OVS_DBDIR/conf.db --remote=punix:db.sock --pidfile";
 pub const SWITCH: &str = "ovs-vswitchd --pidfile --enable-dummy=system --disable-system";
@@ -17,15 +16,6 @@ pub const SWITCH: &str = "ovs-vswitchd --pidfile --enable-dummy=system --disable
 pub const DATABASE_SCRIPT: &str =
     "[ -e $OVS_DBDIR/conf.db ] || ovsdb-tool create $OVS_DBDIR/conf.db
     exec DATABASE";
-/// Runs a command in a network namespace that seems to have a kernel datapath.
-pub const WITH_DATAPATH: [&str; 6] = [
-    "unshare",
-    "--net",
-    "sh",
-    "-c",
-    r#"ip link add ovs-system type veth && exec "$@""#,
-    "sh",
-];
 
 /// Replaces the words `DATABASE` and `SWITCH` with the commands of these daemons.
 fn expand(script: &str) -> String {

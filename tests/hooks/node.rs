@@ -20,7 +20,6 @@ pub const VSWITCHD: &str = "ovs-vswitchd";
 pub const CONTROLLER: &str = "ovn-controller";
 
 const BINARY: &str = env!("CARGO_BIN_EXE_ovn-chassis");
-pub const UNSHARE: [&str; 5] = ["unshare", "--pid", "--fork", "--kill-child", "--mount-proc"];
 /// Long enough for a loaded machine. A passing test never reaches it.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

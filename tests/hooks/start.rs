@@ -3,15 +3,16 @@
 use std::process::Command;
 
 use nix::sys::signal::Signal;
+use test_support::namespaces::{UNSHARE, WITH_DATAPATH};
 use test_support::timers::Timer;
 
 use crate::containers::{
-    DATABASE, DATABASE_SCRIPT, SWITCH, WITH_DATAPATH, lock_hook_of_switch, pre_stop,
-    pre_stop_beside, start_database, start_database_behind_hook, start_switch,
+    DATABASE, DATABASE_SCRIPT, SWITCH, lock_hook_of_switch, pre_stop, pre_stop_beside,
+    start_database, start_database_behind_hook, start_switch,
 };
 use crate::node::{
-    Container, Node, OVSDB, UNSHARE, VSWITCHD, appctl, entrypoint_pid, find_process, flag,
-    kill_process, wait_until,
+    Container, Node, OVSDB, VSWITCHD, appctl, entrypoint_pid, find_process, flag, kill_process,
+    wait_until,
 };
 
 #[test]

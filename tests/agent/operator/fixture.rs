@@ -4,10 +4,11 @@ use serde_json::json;
 use test_support::central::Topology;
 use test_support::daemon::{Daemon, DaemonCommand};
 use test_support::kube_api::{ROLE_BINDING, SERVICE_ACCOUNT};
+use test_support::namespaces::UNSHARE;
 use test_support::timers::VERIFICATION_PERIOD;
 use test_support::world::World;
 
-use crate::fixture::{DUMMY_DATAPATH, Fixture, NODE, UNSHARE};
+use crate::fixture::{DUMMY_DATAPATH, Fixture, NODE};
 
 /// A node with an empty database, without an agent or an OVNChassisNode.
 pub fn empty_node(test: &str) -> Fixture {

@@ -5,12 +5,11 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use test_support::namespaces::UNSHARE;
 use test_support::timers::{DEAD_HOLDER_GRACE_PERIOD, Timer};
 use test_support::world::LOG_FILTER;
 
-use crate::node::{
-    CONTROLLER, Container, Node, OVSDB, Outcome, UNSHARE, VSWITCHD, wait_until, wrap,
-};
+use crate::node::{CONTROLLER, Container, Node, OVSDB, Outcome, VSWITCHD, wait_until, wrap};
 
 /// Makes an entrypoint restart its daemon in place, however briefly that has run.
 pub const RESTART_IN_PLACE: Timer = Timer::new("STABLE_UPTIME_THRESHOLD", 0);

@@ -24,6 +24,7 @@ pub mod kube_api;
 mod kubelet;
 pub mod logs;
 pub mod monitor;
+pub mod namespaces;
 pub mod network;
 pub mod node;
 pub mod operator;
