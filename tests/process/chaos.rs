@@ -184,7 +184,9 @@ pub fn run_sequence<P: Pods>(seed: u64) {
     }
 
     run.lift_faults();
+    let lifted_at = Instant::now();
     run.wait_for("convergence", invariants::check_converged);
+    println!("seed {seed} converged in {:.0?}", lifted_at.elapsed());
     run.remove_nodes();
     run.wait_for("the nodes to leave", invariants::check_nothing_is_left);
     history::assert_invariants(&run.cluster.world);

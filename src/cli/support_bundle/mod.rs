@@ -95,6 +95,10 @@ async fn collect(cluster: &Cluster, names: &[String], archive: &mut Archive) -> 
         archive.add(Entry::new("status.txt", Ok(status)))?;
     }
 
+    for (namespace, pods) in installation.pods_by_namespace() {
+        archive.add(objects::format_pods(&namespace, &pods))?;
+    }
+
     let mut nodes = installation.daemon_pods_by_node();
     for name in names
         .iter()
@@ -188,6 +192,15 @@ impl Installation {
             }
         }
         nodes
+    }
+
+    fn pods_by_namespace(&self) -> BTreeMap<String, Vec<&Pod>> {
+        let mut namespaces = BTreeMap::<_, Vec<_>>::new();
+        for pod in self.daemon_pods.values().flatten().chain(&self.other_pods) {
+            let namespace = pod.namespace().unwrap_or_default();
+            namespaces.entry(namespace).or_default().push(pod);
+        }
+        namespaces
     }
 
     /// Returns the names of the chassis pods in a namespace, and those of their owners.

@@ -78,7 +78,7 @@ impl Query {
         namespace: &str,
         chassis_names: &[String],
         workload_names: &[String],
-    ) -> [Self; 10] {
+    ) -> [Self; 9] {
         let namespace = Some(namespace);
         let by_label = |query: Self| Self {
             params: ListParams::default().labels(&label_selector()),
@@ -97,7 +97,6 @@ impl Query {
             Self::new::<OVNChassis>(namespace),
             Self::new::<OVNChassisNode>(namespace),
             Self::new::<OVNCentral>(namespace),
-            by_label_or_name(Self::new::<Pod>(namespace)),
             by_label_or_name(Self::new::<DaemonSet>(namespace)),
             by_label(Self::new::<Deployment>(namespace)),
             by_label(Self::new::<Job>(namespace)),
@@ -123,9 +122,21 @@ impl Query {
         let items = list.get_mut("items").and_then(Value::as_array_mut);
         let mut objects = items.map(std::mem::take).unwrap_or_default();
         objects.retain(|object| self.filter.keeps(object));
-        objects.iter_mut().for_each(remove_bulky_fields);
-        Ok(serde_json::to_string_pretty(&objects)? + "\n")
+        format_objects(objects)
     }
+}
+
+/// Formats the pods of a namespace. They are not listed again, because most pods there may belong
+/// to other programs.
+pub fn format_pods(namespace: &str, pods: &[&Pod]) -> Entry {
+    let objects: Result<_, _> = pods.iter().map(serde_json::to_value).collect();
+    let text = objects.map_err(Into::into).and_then(format_objects);
+    Entry::new(&Query::new::<Pod>(Some(namespace)).path, text)
+}
+
+fn format_objects(mut objects: Vec<Value>) -> Result<String> {
+    objects.iter_mut().for_each(remove_bulky_fields);
+    Ok(serde_json::to_string_pretty(&objects)? + "\n")
 }
 
 /// Returns the label selector for everything that the chart and the controller create.

@@ -1,10 +1,11 @@
 //! Writes to a node's OVNChassisNode and Node objects.
 
+use k8s_openapi::api::core::v1::Node;
 use ovn_chassis_api::{Lifecycle, OVNChassisNode, Role};
 use ovn_chassis_runtime::k8s::{Result, finalizers_with, merge_patch, unreadable_fields};
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::{node_metadata, report};
+use super::report;
 use crate::context::Context;
 use crate::gateway::moves::transfers::Assignment;
 
@@ -77,10 +78,14 @@ pub async fn reset_unreadable_field(ctx: &Context, chassis_node: &OVNChassisNode
     Ok(false)
 }
 
-/// Removes the owner label from the Node: see [`node_metadata::plan_release`].
-pub async fn release_node(ctx: &Context, chassis_node: &OVNChassisNode) -> Result<()> {
+/// Writes the labels and annotations that `plan` returns for the Node, if that exists.
+pub async fn patch_node(
+    ctx: &Context,
+    chassis_node: &OVNChassisNode,
+    plan: impl FnOnce(&Node) -> Option<Value>,
+) -> Result<()> {
     if let Some(node) = ctx.node_of(chassis_node)
-        && let Some(metadata) = node_metadata::plan_release(chassis_node, &node)
+        && let Some(metadata) = plan(&node)
     {
         ctx.api.patch_node(&ctx.nodes, &node, metadata).await?;
     }

@@ -10,11 +10,11 @@ use ovn_chassis_runtime::k8s::Result;
 use ovn_chassis_runtime::k8s::events::{reference, warning};
 use ovn_chassis_runtime::ops::format_error_chain;
 
-use super::objects::{self, delete_chassis_node, patch_lifecycle, release_node};
+use super::objects::{self, delete_chassis_node, patch_lifecycle};
 use super::observation::find_jobs;
 use super::state::NodeState;
 use super::transactions::{self, TRANSACTION_RETRY_DELAY};
-use super::{jobs, report};
+use super::{jobs, node_metadata, report};
 use crate::context::Context;
 
 /// Returns the OVNChassis of a node. One that was recreated under the same name does not count.
@@ -81,7 +81,8 @@ pub async fn clean_up(
     // This fails if the cache has missed that the garbage collector removed the owner reference.
     objects::check_unchanged(ctx, chassis_node).await?;
     if chassis_node.has_owner() {
-        release_node(ctx, chassis_node).await?;
+        let release = |node: &_| node_metadata::plan_release(chassis_node, node);
+        objects::patch_node(ctx, chassis_node, release).await?;
         delete_chassis_node(ctx, chassis_node).await?;
     } else {
         objects::remove_finalizer(ctx, chassis_node).await?;

@@ -238,8 +238,8 @@ pub fn waiting(observed: &ObservedNode, state: &NodeState) -> Lifecycle {
     }
 
     // A rejection is the reason only if nothing else is going on.
-    if let Some((_, message)) = &observed.rejection
-        && !explanation.message.contains(message)
+    if let Some((reason, message)) = &observed.rejection
+        && explanation.reason != *reason
     {
         explanation.message = join(&[&explanation.message, message]);
     }

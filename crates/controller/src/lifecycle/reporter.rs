@@ -12,7 +12,7 @@ use ovn_chassis_api::{OVNChassis, OVNChassisNode};
 use ovn_chassis_runtime::k8s::events::{reference, warning};
 use ovn_chassis_runtime::k8s::{KubeError, ObjectKey, Result};
 
-use super::{job_sync, messages, node_metadata, orphan};
+use super::{job_sync, messages, node_metadata, objects, orphan};
 use crate::context::{Context, Rejection, Rejections};
 
 /// Takes the next step for the Jobs and for the Node. Their caches then enqueue the node.
@@ -28,7 +28,9 @@ pub async fn reconcile(ctx: &Context, chassis_node: Arc<OVNChassisNode>) -> Resu
     };
 
     let jobs = job_sync::sync(ctx, &chassis, &chassis_node);
-    let node = sync_node(ctx, &chassis, &chassis_node);
+    let node = objects::patch_node(ctx, &chassis_node, |node| {
+        node_metadata::plan(&chassis, &chassis_node, node)
+    });
     let (jobs, node) = join(jobs, node).await;
 
     let rejections = Rejections {
@@ -37,19 +39,6 @@ pub async fn reconcile(ctx: &Context, chassis_node: Arc<OVNChassisNode>) -> Resu
     };
     record(ctx, &chassis, &chassis_node, rejections);
     jobs.and(node).map(|()| Action::await_change())
-}
-
-async fn sync_node(
-    ctx: &Context,
-    chassis: &OVNChassis,
-    chassis_node: &OVNChassisNode,
-) -> Result<()> {
-    if let Some(node) = ctx.node_of(chassis_node)
-        && let Some(metadata) = node_metadata::plan(chassis, chassis_node, &node)
-    {
-        ctx.api.patch_node(&ctx.nodes, &node, metadata).await?;
-    }
-    Ok(())
 }
 
 fn find_rejection(result: &Result<()>) -> Option<Rejection> {
