@@ -2,15 +2,17 @@
 
 use std::net::TcpListener;
 
-use ovn_chassis_api::names::SELECTORS_ANNOTATION;
+use ovn_chassis_api::names::{FORCE_DRAIN_ANNOTATION, SELECTORS_ANNOTATION};
 use rstest::rstest;
 use serde_json::{Value, json};
 use test_support::kube_api::{CONFIG_MAP, Kind, NODE as NODE_KIND, POD};
 use test_support::sidecar::pod_name;
-use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, OWNER_LABEL, World};
+use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, OWNER_LABEL, World};
 use test_support::{logs, poll_until_true, scratch};
 
-use crate::gateways::{bind_port, connect_to_physnet1, has_gateway_flag, wait_for_message};
+use crate::gateways::{
+    bind_port, connect_to_physnet1, has_gateway_flag, single_gateway, wait_for_message,
+};
 use crate::make_before_break::{wait_lowered, wait_restored};
 use crate::sidecar::{Cloud, ID, NODE};
 use crate::sidecar_hooks::OTHER;
@@ -144,4 +146,28 @@ fn ports_move_despite(
     cloud.delete_pod();
     cloud.world.wait_removed(NODE);
     assert_eq!(cloud.world.central.chassis_names(), [OTHER]);
+}
+
+#[test]
+fn force_drain_does_not_outlast_its_drain() {
+    let (world, _) = single_gateway("forced", NODE);
+    install_webhook(&world, &["nodes"], scratch::free_port());
+    let metadata =
+        json!({"labels": {GATEWAY_LABEL: null}, "annotations": {FORCE_DRAIN_ANNOTATION: "true"}});
+    world
+        .kube
+        .merge(NODE_KIND, "", NODE, json!({"metadata": metadata}));
+    world.wait_evacuated(NODE);
+    wait_for_node_report(&world);
+
+    world.label(NODE, &[(GATEWAY_LABEL, Some("true"))]);
+    poll_until_true("the drain's Jobs to be deleted", DEFAULT_TIMEOUT, || {
+        world.job("apply", NODE).is_none() && world.job("evacuate", NODE).is_none()
+    });
+    world.kube.delete(WEBHOOKS, "", WEBHOOK);
+    wait_for_webhook(&world, false);
+
+    world.wait_gateway(NODE);
+    let node = world.kube.get(NODE_KIND, "", NODE).unwrap();
+    assert!(node["metadata"]["annotations"][FORCE_DRAIN_ANNOTATION].is_null());
 }

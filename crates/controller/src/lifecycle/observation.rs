@@ -10,9 +10,10 @@ use kube::runtime::controller::Action;
 use ovn_chassis_api::conditions::Explanation;
 use ovn_chassis_api::conditions::node::APPLIED;
 use ovn_chassis_api::ids::{NodeName, SystemId};
-use ovn_chassis_api::names::{JobKind, ObjectKey};
+use ovn_chassis_api::names::{FORCE_DRAIN_ANNOTATION, JobKind, ObjectKey};
 use ovn_chassis_api::reason::Reason;
 use ovn_chassis_api::{NodePhase, OVNChassis, OVNChassisNode, Role};
+use ovn_chassis_runtime::k8s::nodes::is_annotated;
 use ovn_chassis_runtime::k8s::{call, earliest};
 
 use super::jobs::{self, Jobs};
@@ -256,9 +257,12 @@ impl ObservedNode {
         let patch = node.and_then(|node| node_metadata::plan(chassis, chassis_node, node));
 
         let awaits_jobs = has_job_steps && rejections.jobs.is_none();
-        // A Node that kept the owner label would get another OVNChassisNode.
-        let awaits_release = patch.is_some() && self.phase.is_shutting_down();
-        self.facts.awaits_reporter = awaits_jobs || awaits_release;
+        // A Node that kept the owner label would get another OVNChassisNode. One that kept
+        // `force-drain` would force its next drain too.
+        let was_forced = self.phase == NodePhase::Evacuated
+            && node.is_some_and(|node| is_annotated(node, FORCE_DRAIN_ANNOTATION));
+        let awaits_node = patch.is_some() && (self.phase.is_shutting_down() || was_forced);
+        self.facts.awaits_reporter = awaits_jobs || awaits_node;
         self.needs_reporter = has_job_steps || patch.is_some();
 
         let of_node = rejections.node.filter(|_| patch.is_some());

@@ -60,8 +60,8 @@ pub struct Facts {
     pub is_status_current: bool,
     /// The OVNChassis status (still) reports the node as evacuated.
     pub is_reported_evacuated: bool,
-    /// The Jobs do not show the phase yet, or the Node of a leaving node still has the owner label.
-    /// Jobs that the API server has rejected are not waited for.
+    /// The Jobs do not show the phase yet, or the Node still has the owner label or `force-drain`
+    /// after its drain. Jobs that the API server has rejected are not waited for.
     pub awaits_reporter: bool,
     /// The number of pods of the daemons and the agent that are still on the node.
     /// `None` while that is unknown.
@@ -171,15 +171,15 @@ pub fn next(phase: Phase, facts: &Facts) -> Next {
             _ => Wait("the node's ports to return"),
         },
 
-        // A client must find the Jobs of each of these phases. The ports have left, so no traffic
-        // waits for that.
+        ClearingFlag | RemovingRows if stays_gateway => Enter(Parked),
+        // A client must find the Jobs of each of these phases. The ports have left for good, so no
+        // traffic waits for that.
         ClearingFlag | RemovingRows | Evacuated | Stopping | Deregistering
             if facts.awaits_reporter =>
         {
             Wait("the Jobs and the Node to be updated")
         }
 
-        ClearingFlag | RemovingRows | Evacuated if stays_gateway => Enter(Parked),
         ClearingFlag if facts.is_applied || facts.is_lost => Enter(RemovingRows),
         ClearingFlag => Wait("the node's agent to remove enable-chassis-as-gw"),
 
@@ -194,6 +194,7 @@ pub fn next(phase: Phase, facts: &Facts) -> Next {
             Absent | BackingOff => OTHER_GATEWAYS,
         },
 
+        Evacuated if stays_gateway => Enter(Parked),
         // A client that waits for the drain must see its result before the node disappears.
         Evacuated if leaves && facts.is_status_current => Enter(Stopping),
         // Another Northbound client has recreated the rows.

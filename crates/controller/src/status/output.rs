@@ -121,8 +121,8 @@ impl Writer<'_> {
         let had_error = self.state.errors.config_map.is_some();
         self.state.errors.config_map = match self.write_config_map(live_map.as_deref()).await {
             Ok(message) => message,
-            Err(error) if error.is_timeout() => Some(error.to_string()),
-            Err(error) => rejection_message::<()>(Err(error))?,
+            Err(error) if error.is_stale() => return Err(error),
+            Err(error) => Some(error.to_string()),
         };
         if self.state.errors.config_map.is_some() != had_error {
             // The status must be rendered again to reflect this.

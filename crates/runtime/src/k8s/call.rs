@@ -33,7 +33,7 @@ pub enum KubeError {
     AlreadyExists { what: String },
     #[error("{what}: the object has been modified")]
     Conflict { what: String },
-    /// Status 401 or 403, or an admission webhook that cannot be called.
+    /// Status 401 or 403, or an admission webhook that denies the request or cannot be called.
     #[error("{what}: not allowed: {message}")]
     Forbidden { what: String, message: String },
     /// Status 403 with the cause `NamespaceTerminating`: the namespace accepts no new objects.
@@ -115,17 +115,15 @@ impl KubeError {
             .any(|cause| cause.reason == "NamespaceTerminating");
 
         match (status.code, status.reason.as_str()) {
+            (400 | 413 | 422, _) => Self::Invalid { what, message },
+            // A webhook chooses the status of its denial, and one that is unavailable causes a
+            // generic internal error. Only the message identifies them.
+            _ if message.contains(" webhook \"") => Self::Forbidden { what, message },
             (404, _) => Self::NotFound { what },
             (409, "AlreadyExists") => Self::AlreadyExists { what },
             (409, _) => Self::Conflict { what },
             (403, _) if is_namespace_terminating => Self::NamespaceTerminating { what, message },
             (401 | 403, _) => Self::Forbidden { what, message },
-            // An administrator has to fix or remove an unavailable webhook. The API server reports
-            // it as a generic internal error, so only the message identifies it.
-            (500, _) if message.contains("failed calling webhook") => {
-                Self::Forbidden { what, message }
-            }
-            (400 | 413 | 422, _) => Self::Invalid { what, message },
             (code, _) => Self::Status {
                 what,
                 code,
@@ -179,4 +177,36 @@ where
 /// Returns the wall-clock time, for timestamps in objects.
 pub fn now() -> Timestamp {
     Timestamp::now()
+}
+
+#[cfg(test)]
+mod tests {
+    use kube::core::Status;
+    use rstest::rstest;
+
+    use super::*;
+
+    const DENIED: &str = r#"admission webhook "a.example" denied the request: no"#;
+
+    #[rstest]
+    #[case(
+        500,
+        r#"Internal error occurred: failed calling webhook "a.example": EOF"#,
+        true
+    )]
+    #[case(500, DENIED, true)]
+    #[case(429, DENIED, true)]
+    #[case(409, DENIED, true)]
+    #[case(404, DENIED, true)]
+    #[case(404, r#"nodes "webhook" not found"#, false)]
+    #[case(500, "etcdserver: leader changed", false)]
+    fn webhook_rejects_with_any_status(
+        #[case] code: u16,
+        #[case] message: &str,
+        #[case] is_rejection: bool,
+    ) {
+        let status = Status::failure(message, "").with_code(code);
+        let error = KubeError::from_kube("create".into(), kube::Error::Api(status.boxed()));
+        assert_eq!(error.is_rejection(), is_rejection, "{error}");
+    }
 }

@@ -232,6 +232,18 @@ fn restored_label_keeps_node() {
 }
 
 #[test]
+fn restored_label_does_not_wait_for_the_reporter() {
+    let facts = Facts {
+        role: Role::Gateway,
+        awaits_reporter: true,
+        ..Facts::default()
+    };
+    for phase in [Phase::ClearingFlag, Phase::RemovingRows] {
+        assert_eq!(next(phase, &facts), Next::Enter(Phase::Parked), "{phase}");
+    }
+}
+
+#[test]
 fn lost_gateway_always_leaves() {
     for ports_move in [true, false] {
         let mut model = Model::new(Role::Gateway);
