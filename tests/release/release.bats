@@ -4,37 +4,12 @@
 #
 # lab: LAB_NODES=node-a
 
-source "$BATS_TEST_DIRNAME/../e2e/helpers.bash"
-source "$BATS_TEST_DIRNAME/registry.bash"
+source "$BATS_TEST_DIRNAME/../e2e/sidecar.bash"
+source "$BATS_TEST_DIRNAME/helpers.bash"
 
-VERSION=$(sed -n 's/^version: //p' "$REPO/chart/Chart.yaml")
-IMAGE=$REGISTRY/ovn-chassis:$VERSION
+setup_file() { serve_release; }
 
-setup_file() {
-  write_registry_config 0.0.0.0
-  in_background registry docker-registry serve "$RELEASE/registry.yaml"
-  eventually 30 'the registry responds' as_user "skopeo list-tags docker://${IMAGE%:*}"
-  cp "$RELEASE/cosign.pub" "$OUTPUT/"
-}
-
-# as_user SCRIPT: runs it in the directory with the release's files, without our scripts in PATH.
-as_user() {
-  local home=$BATS_FILE_TMPDIR/home
-  (cd "$OUTPUT" && HOME=$home KUBECONFIG=$LAB/pki/admin.kubeconfig COSIGN_INSECURE_IGNORE_TLOG=true \
-    PATH=$home/.local/bin:$LAB_TOOLS-release/bin:$LAB_BIN:/usr/sbin:/usr/bin:/sbin:/bin \
-    ip netns exec "$LAB_NETNS" bash -eo pipefail -c "$1")
-}
-
-# run_block PAGE LANGUAGE TEXT: runs the block of a page that contains TEXT.
-run_block() {
-  local block
-  block=$(read_code_block "$@")
-  as_user "${block//registry.example/$REGISTRY}"
-}
-
-@test "signatures and checksums verify as documented" {
-  run_block docs/install.md sh 'cosign verify'
-
+@test "the signature of the checksums verifies no other file" {
   run as_user "cosign verify-blob --key cosign.pub --bundle SHA256SUMS.sigstore.json install.yaml"
   assert_matches 'another file does not verify' '^1 .*(signature|verif)' "$status ${lines[-1]}"
 }
@@ -57,23 +32,22 @@ run_block() {
     tar -tzf "$OUTPUT/ovn-chassis-$VERSION-linux-amd64.tar.gz"
 }
 
-@test "the documented commands install the release with the operator" {
-  create-central
+@test "the commands of the README install the release" {
+  mkdir -p "$OUTPUT/manifests/sidecar"
+  LAB_IMAGE=$IMAGE EXAMPLE_FILTER=/probe:/d print_example >"$OUTPUT/manifests/sidecar/edited.yaml"
+  cp "$LAB/ovn-pki/client.crt" "$OUTPUT/tls.crt"
+  cp "$LAB/ovn-pki/client.key" "$OUTPUT/tls.key"
+  cp "$LAB/ovn-pki/ca.crt" "$OUTPUT/"
 
-  run_block docs/install.md sh 'helm upgrade --install'
-  run_block docs/operator/README.md sh 'helm upgrade --install'
-  # The guide asks for an uplink. The file is restored, because the release has its checksum.
-  defer cp "$REPO/manifests/sample/ovnchassis.yaml" "$OUTPUT/"
-  sed -i 's/# interface: eth1/interface: eth1/' "$OUTPUT/ovnchassis.yaml"
-  run_block docs/operator/README.md sh 'kubectl apply'
+  # The README names this option for certificates like those of the lab's databases.
+  run_block README.md bash 'helm upgrade --install' 's/--create-namespace/& --set ovsdbVerify=chain/'
 
-  # The field follows the pods' probes, which can succeed a minute after the OVNChassis is Ready.
-  eventually 120 'the node runs the published image' \
-    output_is "$IMAGE" chassis_field '{.status.installedImage}'
+  eventually 360 'the node is ready' nodes_ready 1
   as_user 'ovn-chassis status'
+  assert_output 'the node runs the published image' "$IMAGE" pod_field node-a '.spec.containers[0].image'
   for text in '^==== tokio ' 'Apache License' 'LESSER GENERAL PUBLIC' 'Name: Open Virtual Network'; do
-    assert_output_matches 'the image has its license notices' "$text" k exec "$(pod_on node-a ovs)" \
-      -- sh -c 'cat /usr/local/share/doc/ovn-chassis/* /usr/share/doc/ovn-host/copyright'
+    assert_output_matches 'the image has its license notices' "$text" k exec daemonset/chassis \
+      -c ovn-controller -- sh -c 'cat /usr/local/share/doc/ovn-chassis/* /usr/share/doc/ovn-host/copyright'
   done
 }
 
@@ -108,8 +82,8 @@ run_block() {
   # Helm has kept the CRDs and the policies, so this is the guide's case of an earlier installation.
   as_user 'kubectl apply --server-side --force-conflicts -f install.yaml'
 
-  eventually 180 'the controller runs without the operator' \
-    output_matches '^False OperatorDisabled' chassis_condition SpecAccepted
+  patch_chassis '{"drain": {"transferConnections": false}}'
+  eventually 180 'the new controller sees a change' spec_is_observed
   assert_output 'the controller runs the published image' "$IMAGE" kubectl get deployment \
     -n ovn-chassis-system -o jsonpath='{.items[0].spec.template.spec.containers[0].image}'
 }
