@@ -116,6 +116,16 @@ deploy_with_gateways() {
   ensure_gateways node-a:30 node-b:20
 }
 
+wait_for_north_south() { eventually 60 'vm3 reaches the provider network' can_reach vm3 outside; }
+
+start_with_two_gateways() {
+  ensure_gateways node-a:30 node-b:20
+  wait_for_north_south
+}
+
+# Prints the output of `ovn-chassis status`, and succeeds only if that reports a problem.
+failing_status() { ! ovn-chassis status 2>&1; }
+
 # read_code_block PAGE LANGUAGE TEXT: prints the fenced block of a page that contains TEXT.
 read_code_block() {
   awk -v RS='```' -v language="$2" -v text="$3" \

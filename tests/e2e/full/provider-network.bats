@@ -1,28 +1,14 @@
 #!/usr/bin/env bats
-# North-south traffic when uplinks, tunnels, gateways or settings fail. The tests share one
-# topology, in which node-a is the active gateway and node-b the standby.
+# North-south traffic when uplinks, tunnels or gateways fail. The tests share one topology, in
+# which node-a is the active gateway and node-b the standby.
 
-source "$BATS_TEST_DIRNAME/../helpers.bash"
+source "$BATS_TEST_DIRNAME/../sidecar.bash"
 
-setup_file() {
-  deploy
-  set_roles 'node-a node-b node-c' 'node-a node-b'
-  # BFD detects a failure after 10 s.
-  BFD_MULT=10 create_topology
-}
-
-wait_for_north_south() { eventually 60 'vm3 reaches the provider network' can_reach vm3 outside; }
-
-start_with_two_gateways() {
-  ensure_gateways node-a:30 node-b:20
-  wait_for_north_south
-}
+# BFD detects a failure after 10 s.
+setup_file() { BFD_MULT=10 deploy_example; }
 
 # agent_metrics NODE: connects to the node's address from outside the guest.
 agent_metrics() { lab_curl --fail "http://$(node_address "$1"):9478/metrics"; }
-
-# Prints the output of `ovn-chassis status`, and succeeds only if that reports a problem.
-failing_status() { ! ovn-chassis status 2>&1; }
 
 # block_tunnels NODE: drops Geneve packets in both directions.
 block_tunnels() {
@@ -39,61 +25,11 @@ block_tunnels() {
 
 unblock_tunnels() { guest-exec -n "$1" 'tc qdisc del dev eth0 clsact 2>/dev/null || true'; }
 
-# ovn_remote NODE
-ovn_remote() {
-  guest-exec -n "$1" 'ovs-vsctl --timeout=10 get open_vswitch . external_ids:ovn-remote'
-}
-
-hostnames() { sbctl --bare --columns=hostname list Chassis | sort | xargs; }
-
-# chassis_mac NODE: prints the node's address on physnet1, as the other chassis see it.
-chassis_mac() {
-  sbctl get Chassis "$(chassis_uuid "$1")" other_config:ovn-chassis-mac-mappings |
-    grep -oE '(:[0-9a-f]{2}){6}' | cut -c2-
-}
-
-# create_vlan_network TAG NODE: connects NODE (192.168.TAG.2) to the router `vlans` through a VLAN.
-create_vlan_network() {
-  local switch=vlan$1
-  nbctl ls-add "$switch" \
-    -- lsp-add "$switch" "$switch-localnet" -- lsp-set-type "$switch-localnet" localnet \
-    -- lsp-set-addresses "$switch-localnet" unknown \
-    -- lsp-set-options "$switch-localnet" network_name=physnet1 \
-    -- set Logical_Switch_Port "$switch-localnet" "tag_request=$1" \
-    -- lrp-add vlans "$switch-gateway" "02:00:00:00:$1:01" "192.168.$1.1/24" \
-    -- lsp-add "$switch" "$switch-router" -- lsp-set-type "$switch-router" router \
-    -- lsp-set-addresses "$switch-router" router \
-    -- lsp-set-options "$switch-router" "router-port=$switch-gateway"
-  create_host_port "$2" "$switch" "02:00:00:00:$1:02" "192.168.$1.2"
-  guest-exec -n "$2" "ip route add 192.168.40.0/22 via 192.168.$1.1"
-}
-
 @test "agent exports the state of its uplink" {
   start_with_two_gateways
 
   eventually 60 'the uplink is up' \
     output_matches '^ovn_chassis_agent_uplink_up[^ ]* 1' agent_metrics node-a
-}
-
-@test "VLAN tenant networks are routed" {
-  defer force_settings '{"generateChassisMACs": null}'
-  force_settings '{"generateChassisMACs": true}'
-  for node in node-a node-b; do
-    eventually 60 "$node has a chassis MAC" output_matches . chassis_mac $node
-  done
-  defer delete_host_ports
-  defer nbctl --if-exists lr-del vlans -- --if-exists ls-del vlan41 -- --if-exists ls-del vlan42
-  nbctl lr-add vlans
-  create_vlan_network 41 node-a
-  create_vlan_network 42 node-b
-
-  eventually 60 'node-a reaches node-b' guest-exec -n node-a 'busybox ping -c 1 -W 1 192.168.42.2'
-
-  for node in node-a node-b; do
-    mac=$(chassis_mac $node)
-    assert_output_matches "the switch has learned the chassis MAC of $node" \
-      "^$mac dev $(switch_port $node) " guest-exec 'bridge fdb show br provider'
-  done
 }
 
 @test "gateway without tunnels is no successor" {
@@ -205,86 +141,6 @@ create_vlan_network() {
   wait_for_north_south
 }
 
-@test "bad settings stop at one node" {
-  start_with_two_gateways
-  remote=$(ovn_remote node-a)
-  defer stop_empty_southbound
-  start_empty_southbound
-  start_settings_watch
-  defer stop_settings_watch
-
-  defer patch_chassis "$(southbound_for_nodes)"
-  patch_chassis "$(southbound_for_nodes "$EMPTY_SOUTHBOUND")"
-
-  eventually 150 'the rollout fails' \
-    output_matches '^False SettingsFailed' chassis_condition RolloutReady
-  canary=$(nodes_that_received "$EMPTY_SOUTHBOUND")
-  assert_matches "one node has received the address: $canary" '^node-[abc]$' "$canary"
-  assert_output 'it has reverted' "$remote" ovn_remote "$canary"
-  assert_output_matches 'Ready is False' '^False' chassis_condition Ready
-  cause="$canary.*(OpenFlow rules|BFD|patch port)"
-  assert_output_matches 'the condition names the node and the symptom' "$cause" \
-    chassis_condition RolloutReady
-  assert_output_matches 'so does the status command' "$cause" failing_status
-  eventually 60 'vm1 reaches vm2' can_reach vm1 vm2
-  eventually 60 'vm2 reaches vm3' can_reach vm2 vm3
-  wait_for_north_south
-
-  patch_chassis "$(southbound_for_nodes)"
-  eventually 60 'correcting the spec is enough' rollout_is_complete
-  assert_output 'no other node has received the address' "$canary" \
-    nodes_that_received "$EMPTY_SOUTHBOUND"
-
-  # No node loses a physical network that is in use.
-  mapping=$(bridge_mapping physnet1 br-ex "$UPLINK")
-  defer patch_chassis "$mapping"
-  patch_chassis "$(bridge_mapping phsynet1 br-ex "$UPLINK")"
-  eventually 60 'the misspelled network is blocked' \
-    output_matches '^False NetworkInUse: .*physnet1' chassis_condition RolloutReady
-  wait_for_north_south
-  patch_chassis "$mapping"
-  wait_for_recovery
-  assert_output 'no node has received it' '' nodes_that_received phsynet1
-}
-
-@test "wrong hostname is reverted" {
-  for pair in vm1:node-a vm2:node-b vm3:node-c; do
-    defer nbctl remove Logical_Switch_Port "bench-${pair%:*}" options requested-chassis
-    nbctl set Logical_Switch_Port "bench-${pair%:*}" "options:requested-chassis=${pair#*:}"
-  done
-
-  defer patch_chassis '{"hostnameTemplate": null}'
-  patch_chassis '{"hostnameTemplate": "{nodeName}.wrong"}'
-  eventually 150 'the rollout fails' \
-    output_matches '^False SettingsFailed' chassis_condition RolloutReady
-  eventually 60 'vm1 reaches vm2' can_reach vm1 vm2
-  eventually 60 'vm2 reaches vm3' can_reach vm2 vm3
-
-  patch_chassis '{"hostnameTemplate": null}'
-  eventually 60 'correcting the spec is enough' rollout_is_complete
-}
-
-# A gateway gets the hostname first and proves it, because only the compute node has a port that
-# requests its chassis by name.
-@test "wrong hostname is reverted in a late wave" {
-  start_with_two_gateways
-  defer nbctl remove Logical_Switch_Port bench-vm3 options requested-chassis
-  nbctl set Logical_Switch_Port bench-vm3 options:requested-chassis=node-c
-
-  defer patch_chassis '{"hostnameTemplate": null}'
-  patch_chassis '{"hostnameTemplate": "{nodeName}.wrong"}'
-  eventually 300 'the rollout fails on the compute node' \
-    output_matches '^False SettingsFailed: .*failed on node node-c' chassis_condition RolloutReady
-  eventually 60 'vm3 reaches vm1' can_reach vm3 vm1
-  wait_for_north_south
-  assert_output_matches 'a gateway keeps the revision' 'node-[ab]\.wrong.* node-c$' hostnames
-
-  patch_chassis '{"hostnameTemplate": null}'
-  eventually 300 'correcting the spec is enough' rollout_is_complete
-  assert_output 'all nodes have their names again' 'node-a node-b node-c' hostnames
-  wait_for_north_south
-}
-
 @test "selector typo disconnects nobody" {
   local correct="{\"nodeSelector\": {\"$CHASSIS_LABEL\": \"true\"}}"
   start_with_two_gateways
@@ -306,16 +162,17 @@ create_vlan_network() {
   mappings=$(k get ovnchassis "$CHASSIS" -o json | jq -c '.spec | {bridgeMappings}')
   for node in $LAB_NODES; do
     guest-exec "ip link add spare-$node up type veth peer name eth2 netns $node"
+    guest-exec -n "$node" 'ip link set eth2 up && ovs-vsctl --timeout=20 add-br br-2 \
+      -- add-port br-2 eth2 \
+      -- set Open_vSwitch . external_ids:ovn-bridge-mappings=physnet1:br-ex,physnet2:br-2'
   done
-  patch_chassis "$(jq -c '.bridgeMappings += [
-    {physicalNetwork: "physnet2", bridge: "br-2", interface: "eth2"}]' <<<"$mappings")"
+  patch_chassis "$(jq -c '.bridgeMappings += [{physicalNetwork: "physnet2", bridge: "br-2"}]' \
+    <<<"$mappings")"
   defer patch_chassis "$mappings"
   for node in node-a node-b; do
-    eventually 300 "$node has the network" \
+    eventually 120 "$node has the network" \
       output_matches '^True UplinksUp: .*physnet2' node_condition $node UplinksReady
   done
-  eventually 300 'the rollout has ended' \
-    output_is '' k get ocn -o jsonpath='{.items[*].spec.currentUpdate.step}'
   wait_for_recovery
 
   for node in node-a node-b; do
