@@ -18,6 +18,7 @@ spec:
       nodeSelector: {openstack.c5c3.io/chassis: "true"}
       serviceAccountName: chassis
       hostNetwork: true
+      securityContext: {runAsUser: 0}
       priorityClassName: system-node-critical
       tolerations: [{operator: Exists}]
       # The hooks wait up to 300 s for the gateway ports to leave.
@@ -54,8 +55,11 @@ spec:
         - -ec
         - |
           [ -e /database/conf.db ] || ovsdb-tool create /database/conf.db
+          umask 007
           exec ovsdb-server /database/conf.db --remote=punix:/run/openvswitch/db.sock --pidfile
         lifecycle: {preStop: {exec: {command: [/opt/ovn-chassis/hooks/pre-stop, ovsdb-server]}}}
+        # With the umask above, this lets the pods of Neutron and Nova use db.sock.
+        securityContext: {runAsGroup: 42424}
         volumeMounts: [*hooks, *run-agent, *run-openvswitch, {name: database, mountPath: /database}]
       - name: ovs-vswitchd
         image: *image

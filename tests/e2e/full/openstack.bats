@@ -1,19 +1,19 @@
 #!/usr/bin/env bats
 # The systems that the guide names, together: Neutron, its OVN metadata agent and its database sync.
 # node-a is the active gateway, and runs the metadata agent and vm1. vm3 is on node-c.
-# As with CobaltCore, the central and the nodes run OVN 26.03.
+# The central and the example's daemons run OVN 26.03, the daemons from an image like CobaltCore's.
 #
 # lab: LAB_SUITE=trixie LAB_HOST_SUITE=sid LAB_VARIANTS=cobaltcore
 
-source "$BATS_TEST_DIRNAME/../helpers.bash"
+source "$BATS_TEST_DIRNAME/../sidecar.bash"
 source "$BATS_TEST_DIRNAME/../neutron.bash"
 
+EXAMPLE_FILTER="s|&image .*|\\&image $COBALTCORE_IMAGE|"
 INSTANCE_ID=11111111-2222-4333-8444-555555555555
 
 setup_file() {
   start_neutron
-  deploy
-  report_installed_image "$COBALTCORE_IMAGE"
+  install_daemons
   set_roles 'node-a node-b node-c' node-a
   start_metadata_agent node-a
   # See benches/packet-loss/topology/north-south.
@@ -64,7 +64,9 @@ gateway_host() {
   agent=$(metadata_agent_pid)
   start_flows 'east-west:vm1>vm3' 'north-south:vm3>upstream'
 
-  replace_pods ovs ovn-controller
+  k rollout status daemonset/chassis --timeout=900s
+  k rollout restart daemonset/chassis
+  k rollout status daemonset/chassis --timeout=900s
   eventually 300 'all nodes are ready' all_nodes_ready
   wait_for_phase node-a Active
   eventually 120 'node-a hosts the port again' output_is node-a gateway_host
