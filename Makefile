@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
 ARGS ?= get nodes
-FILES ?= tests/e2e/smoke*.bats $(shell tests/run --list-e2e)
+FILES ?= tests/e2e/smoke.bats tests/e2e/operator/smoke.bats $(shell tests/run --list-e2e)
 SUITES = $(shell tests/run --list)
 
 TOOLS := $(shell source tests/lab/settings.bash && echo "$$LAB_BIN")

@@ -42,8 +42,8 @@ enum HookCommand {
     Start(StartArgs),
     /// Wait for the node's gateway ports to leave, then stop a daemon gracefully
     ///
-    /// Takes at most 40 seconds more than --move-timeout. Exits with status 1 if the daemon cannot
-    /// be stopped.
+    /// Takes at most 60 seconds more than --move-timeout. Exits with status 1 if it fails to ask
+    /// the daemon to stop.
     PreStop(PreStopArgs),
     /// Check that the daemon responds, or that a replacement pod could take over
     ///
@@ -110,7 +110,7 @@ struct PodArgs {
 
 /// Whose pod a hook runs in.
 enum PodKind {
-    Managed(Pod),
+    Operator(Pod),
     Sidecar(LocalNode),
 }
 
@@ -119,7 +119,7 @@ impl PodArgs {
         let mut node = self.node.clone();
         node.dirs.is_sidecar_mode = !self.operator;
         match self.pod_uid.clone().filter(|_| self.operator) {
-            Some(uid) => PodKind::Managed(Pod {
+            Some(uid) => PodKind::Operator(Pod {
                 node,
                 certificate_dir: self.certificate_dir.clone(),
                 uid,
@@ -148,7 +148,7 @@ async fn start(args: StartArgs) -> anyhow::Result<ExitCode> {
         PodKind::Sidecar(node) => {
             hook::start::run(&node, args.daemon, &args.arguments, &shutdown).await
         }
-        PodKind::Managed(pod) => {
+        PodKind::Operator(pod) => {
             let args = operator::hook::start::StartArgs {
                 daemon: args.daemon,
                 options: args.options,
@@ -167,7 +167,7 @@ async fn pre_stop(args: PreStopArgs) -> anyhow::Result<()> {
         PodKind::Sidecar(node) => {
             hook::pre_stop::run(&node, daemon, move_timeout, stop_timeout).await
         }
-        PodKind::Managed(pod) => {
+        PodKind::Operator(pod) => {
             operator::hook::pre_stop::run(&pod, daemon, move_timeout, stop_timeout).await
         }
     }

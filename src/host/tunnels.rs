@@ -331,7 +331,6 @@ mod tests {
             "100000\novn-a-0\novn-b-0",
             "waiting-for-flows 100000\n",
             "0a1b2c3d-0000-4000-8000-0123456789ab",
-            "OVSDB JSON 35 0\n{\"Interface\":{\"1\":{\"name\":\"eth1\"}}}OVSDB JSON 2 0\n{}",
         ];
         let now = Duration::from_secs(120);
         test_support::fuzz::fuzz(&seeds, |contents| {
@@ -341,7 +340,6 @@ mod tests {
                 !parse_tunnel_list(&text, now, STALE_SNAPSHOT_THRESHOLD).is_empty(),
                 restart.is_some_and(|restart| restart.is_in_flight(Daemon::OvsVswitchd, now)),
                 text.parse::<PodUid>().is_ok(),
-                !crate::operator::hook::schema::parse_interface_names(contents).is_empty(),
             ];
             results.contains(&true)
         });

@@ -108,9 +108,9 @@ set_roles() {
   done
 }
 
-# Deploys three nodes with workloads. node-a is the active gateway, and node-b its standby.
-deploy_with_gateways() {
-  deploy
+# Has the operator run three nodes with workloads. node-a is the active gateway, and node-b its standby.
+deploy_operator() {
+  install-operator
   set_roles 'node-a node-b node-c' 'node-a node-b'
   create_topology
   ensure_gateways node-a:30 node-b:20

@@ -3,7 +3,7 @@
 source "$REPO/benches/packet-loss/strategies/ovn-chassis.bash"
 
 install_daemons() {
-  deploy
+  install-operator
   patch_chassis '{"drain": {"transferConnections": false}}'
   kubectl label --overwrite nodes --all "$CHASSIS_LABEL=true"
 }

@@ -11,7 +11,7 @@ nodes_ready() {
 all_nodes_ready() { nodes_ready 3; }
 
 install_daemons() {
-  deploy
+  install-operator
   kubectl label --overwrite nodes --all "$CHASSIS_LABEL=true"
 }
 

@@ -114,7 +114,7 @@ pub async fn read_interface_names(path: &Path) -> anyhow::Result<Option<BTreeSet
 
 /// Replays the log up to its first incomplete record, as `ovsdb-server` does. `ovsdb-tool query`
 /// fails on such a record, which a killed server or a full disk leaves behind.
-pub(crate) fn parse_interface_names(mut log: &[u8]) -> BTreeSet<String> {
+fn parse_interface_names(mut log: &[u8]) -> BTreeSet<String> {
     let mut names = BTreeMap::new();
     while let Some((record, rest)) = parse_record(log) {
         let rows = record.get("Interface").and_then(Value::as_object);
@@ -444,5 +444,12 @@ mod tests {
         assert!(!is_newer_but_compatible("8.9.1", "8.10.0"));
         assert!(!is_newer_but_compatible("9.0.0", "8.10.0"));
         assert!(!is_newer_but_compatible("nonsense", "8.10.0"));
+    }
+
+    #[test]
+    fn fuzz_database_log() {
+        let seeds =
+            ["OVSDB JSON 35 0\n{\"Interface\":{\"1\":{\"name\":\"eth1\"}}}OVSDB JSON 2 0\n{}"];
+        test_support::fuzz::fuzz(&seeds, |log| !parse_interface_names(log).is_empty());
     }
 }

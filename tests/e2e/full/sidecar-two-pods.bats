@@ -15,7 +15,7 @@ SPLIT='
     .command = ["sh", "-ec", $script] | del(.args)
     | .volumeMounts += [{name: "database", mountPath: "/database"}]
     | .env = [{name: "OVS_DBDIR", value: "/database"},
-        {name: "NODE_NAME", valueFrom: {fieldRef: {fieldPath: "spec.nodeName"}}}];
+        {name: "SYSTEM_ID", valueFrom: {fieldRef: {fieldPath: "spec.nodeName"}}}];
 
   if .kind != "DaemonSet" then . else
     daemon_set("chassis"; "ovn-controller"),

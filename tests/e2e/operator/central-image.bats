@@ -6,7 +6,7 @@
 
 source "$BATS_TEST_DIRNAME/../helpers.bash"
 
-setup_file() { deploy_with_gateways; }
+setup_file() { deploy_operator; }
 
 ovn_releases() {
   k get ocn -o json | jq -r '[.items[].status.versions.ovn[:5]] | join(" ")'

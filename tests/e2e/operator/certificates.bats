@@ -8,7 +8,7 @@ NODE_PORT=16642
 
 setup_file() {
   build-cert-manager
-  deploy
+  install-operator
   set_roles 'node-a node-b' ''
 }
 

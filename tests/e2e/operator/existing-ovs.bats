@@ -5,7 +5,7 @@
 source "$BATS_TEST_DIRNAME/../helpers.bash"
 
 setup_file() {
-  deploy
+  install-operator
   set_roles node-a ''
 }
 

@@ -6,7 +6,7 @@ source "$BATS_TEST_DIRNAME/../helpers.bash"
 
 # No node is a gateway yet, because it would be parked while the test changes its uplink.
 setup_file() {
-  deploy
+  install-operator
   set_roles 'node-a node-b node-c' ''
 }
 

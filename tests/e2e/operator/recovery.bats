@@ -4,7 +4,7 @@
 
 source "$BATS_TEST_DIRNAME/../helpers.bash"
 
-setup_file() { deploy_with_gateways; }
+setup_file() { deploy_operator; }
 
 count_connected_nodes() {
   k get ocn -o json |

@@ -6,7 +6,7 @@
 
 source "$BATS_TEST_DIRNAME/../helpers.bash"
 
-setup_file() { deploy_with_gateways; }
+setup_file() { deploy_operator; }
 
 update_steps() { k get ocn -o jsonpath='{.items[*].spec.currentUpdate.step}'; }
 
