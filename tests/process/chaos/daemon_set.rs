@@ -9,6 +9,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use test_support::central::Topology;
 use test_support::kube_api::NODE;
+use test_support::node::SimNode;
 use test_support::sidecar::read_example;
 use test_support::world::{CHASSIS_LABEL, World};
 
@@ -144,6 +145,9 @@ impl Pods for DaemonSet {
             machine.phase = PodPhase::Absent;
             return;
         }
+        if self.template.is_good {
+            delete_misspelled_baseline(world.node(node), self.template.network);
+        }
         // The harness has started a database of its own.
         world.node_mut(node).database.kill();
         slot.pod = Some(Pod::start(world, node, &self.template));
@@ -201,6 +205,20 @@ impl Pods for DaemonSet {
 fn is_selected(world: &World, node: &str) -> bool {
     let node = world.kube.get(NODE, "", node).unwrap_or_default();
     node["metadata"]["labels"][CHASSIS_LABEL] == "true"
+}
+
+/// The first pod after a reboot has no baseline, so it can become ready with a misspelled network.
+/// The corrected pod then needs the remedy in `docs/troubleshooting.md`.
+fn delete_misspelled_baseline(node: &SimNode, network: &str) {
+    let file = node.run_dir.join("baseline");
+    let Ok(text) = fs::read_to_string(&file) else {
+        return;
+    };
+    let baseline: Value = serde_json::from_str(&text).unwrap();
+    let mut names = baseline["networks"].as_object().unwrap().keys();
+    if names.any(|name| name != network) {
+        fs::remove_file(file).unwrap();
+    }
 }
 
 /// Returns the spec of an object of the example.

@@ -10,7 +10,7 @@ use ovn_chassis_ovn::northbound::Step;
 /// The size of the first batch. If its successor claims nothing, only one router is affected.
 pub const FIRST_SIZE: usize = 1;
 /// The most batches that follow the first.
-const MAX_BATCHES: usize = 5;
+const MAX_BATCHES: usize = 4;
 /// Batches of this size are not divided further.
 const SMALL_SIZE: usize = 10;
 
@@ -51,9 +51,9 @@ mod tests {
     #[case(2, 1)]
     #[case(11, 10)]
     #[case(13, 6)]
-    #[case(51, 10)]
-    #[case(300, 60)]
-    #[case(1000, 200)]
+    #[case(41, 10)]
+    #[case(300, 75)]
+    #[case(1000, 250)]
     fn size_depends_on_the_total(#[case] total: usize, #[case] expected: usize) {
         assert_eq!(size(total), expected);
     }

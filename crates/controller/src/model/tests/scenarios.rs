@@ -220,11 +220,11 @@ fn new_leader_keeps_the_size_of_the_batches() {
     let mut simulation = Simulation::with_ports(&ports);
     for (request, target) in [(Request::Park, 1), (Request::Release, 0)] {
         simulation.apply(&Event::Ask(0, request));
-        let sizes = simulation.wait_for_ports(target, 73);
-        assert_eq!(sizes, [1, 36, 36]);
+        let sizes = simulation.wait_for_ports(target, 91);
+        assert_eq!(sizes, [1, 45, 45]);
 
         simulation.apply(&Event::NewLeader);
-        assert_eq!(simulation.wait_for_ports(target, 181), [1, 36, 36, 35]);
+        assert_eq!(simulation.wait_for_ports(target, 181), [1, 45, 44]);
     }
 }
 

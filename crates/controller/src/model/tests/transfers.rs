@@ -103,8 +103,8 @@ fn old_gateway_walks_its_table_once_per_batch() {
     let mut simulation = Simulation::with_ports(&ports).with_transfers();
     simulation.park();
 
-    // One port, then five batches, and the second copy of the last.
-    assert_eq!(simulation.connections.walks.len(), 7);
+    // One port, then four batches, and the second copy of the last.
+    assert_eq!(simulation.connections.walks.len(), 6);
     assert_eq!(simulation.oldest_missing(), None);
     assert_eq!(simulation.connections.count_on(0), 0);
     assert_eq!(simulation.summary(0).incomplete_routers, 0);
