@@ -1,5 +1,5 @@
 #!/usr/bin/env bats
-# The example in manifests/sidecar.
+# The example in manifests/sidecar. The drain comes last, as it removes node-a.
 
 source "$BATS_TEST_DIRNAME/../sidecar.bash"
 
@@ -49,4 +49,8 @@ setup_file() { deploy_example; }
 @test "support bundle has the state of the nodes" {
   take_bundle
   assert_bundle_is_complete
+}
+
+@test "drain by the guide keeps traffic flowing" {
+  assert_drain_keeps_traffic
 }
