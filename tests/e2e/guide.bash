@@ -2,11 +2,8 @@
 
 # Adds gateway ports of both kinds, and rows that the drain must not touch.
 deploy_for_guide() {
-  install_daemons
-  set_roles 'node-a node-b node-c' 'node-a node-b'
+  deploy_nodes
   seed-northbound "$(system_id node-a)" "$(system_id node-b)"
-  create_topology
-  ensure_gateways node-a:30 node-b:20
 }
 
 # Drains the first chassis node, and compares what each command prints with the guide.
@@ -64,4 +61,5 @@ assert_guide_works() {
   assert_loss east-west=0 "north-south=$MAX_PLANNED_LOSS"
   assert_only_removed "$id"
   assert_output 'ovn-controller has stopped' '' daemon_pids node-a ovn-controller
+  assert_output_matches 'the other nodes are ready' '2 of 2 nodes ready' ovn-chassis status
 }

@@ -108,9 +108,10 @@ set_roles() {
   done
 }
 
-# Has the operator run three nodes with workloads. node-a is the active gateway, and node-b its standby.
-deploy_operator() {
-  install-operator
+# Runs three nodes with workloads. node-a is the active gateway, and node-b its standby. Installs the
+# sidecar example if the test has sourced sidecar.bash, and the operator otherwise.
+deploy_nodes() {
+  install_daemons
   set_roles 'node-a node-b node-c' 'node-a node-b'
   create_topology
   ensure_gateways node-a:30 node-b:20

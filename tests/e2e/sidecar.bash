@@ -4,13 +4,6 @@
 source "$(dirname "${BASH_SOURCE[0]}")/helpers.bash"
 source "$REPO/benches/packet-loss/strategies/sidecar.bash"
 
-deploy_example() {
-  install_daemons
-  set_roles 'node-a node-b node-c' 'node-a node-b'
-  create_topology
-  ensure_gateways node-a:30 node-b:20
-}
-
 # pod_field NODE JSONPATH
 pod_field() { get_pods --field-selector "spec.nodeName=$1" -o jsonpath="{.items[*]$2}"; }
 

@@ -6,7 +6,7 @@ source "$BATS_TEST_DIRNAME/../sidecar.bash"
 KINDS=(download=2 ipv6=2 remapped=2 balanced=24 forwarded=2 udp=2)
 
 setup_file() {
-  deploy_example
+  deploy_nodes
   "$BENCH/topology/services"
 }
 

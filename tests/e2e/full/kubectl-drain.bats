@@ -4,7 +4,7 @@
 
 source "$BATS_TEST_DIRNAME/../sidecar.bash"
 
-setup_file() { deploy_example; }
+setup_file() { deploy_nodes; }
 
 system() { kubectl -n ovn-chassis-system "$@"; }
 

@@ -5,7 +5,7 @@
 source "$BATS_TEST_DIRNAME/../sidecar.bash"
 
 # BFD detects a failure after 10 s.
-setup_file() { BFD_MULT=10 deploy_example; }
+setup_file() { BFD_MULT=10 deploy_nodes; }
 
 # agent_metrics NODE: connects to the node's address from outside the guest.
 agent_metrics() { lab_curl --fail "http://$(node_address "$1"):9478/metrics"; }

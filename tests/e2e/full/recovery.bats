@@ -5,7 +5,7 @@
 
 source "$BATS_TEST_DIRNAME/../sidecar.bash"
 
-setup_file() { deploy_example; }
+setup_file() { deploy_nodes; }
 
 back_up_northbound() {
   ovsdb-client -t 30 backup "$(lab_sockets nb)" OVN_Northbound >"$BATS_TEST_TMPDIR/nb.db"

@@ -5,7 +5,7 @@
 source "$BATS_TEST_DIRNAME/../sidecar.bash"
 
 setup_file() {
-  deploy_example
+  deploy_nodes
   # The tests choose the first node of each rollout.
   k patch daemonset/chassis -p '{"spec": {"updateStrategy": {"type": "OnDelete", "rollingUpdate": null}}}'
 }
@@ -40,16 +40,11 @@ list_network() {
     -p '[{"op": "replace", "path": "/spec/bridgeMappings/0/physicalNetwork", "value": "'"$1"'"}]'
 }
 
-status_fails_with() {
-  local output
-  ! output=$(ovn-chassis status 2>&1) && echo "$output" && [[ $output =~ $1 ]]
-}
-
 # assert_held_back NODE SED_SCRIPT LOSS
 assert_held_back() {
   change_template "$2"
   stop_pods "$1"
-  eventually 240 'status names the loss' status_fails_with "$1: Regression: .*$3"
+  eventually 240 'status names the loss' output_matches "$1: Regression: .*$3" failing_status
   assert_output 'the pod is not ready' False pod_readiness "$1"
 }
 

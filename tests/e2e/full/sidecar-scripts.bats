@@ -10,7 +10,7 @@ PROBE='{exec: {command: [test, "!", -e, /run/openvswitch/dead]}, timeoutSeconds:
 EXAMPLE_FILTER="s|^( *)hostNetwork: true|&\n\1hostPID: true|
   s|^( *)args: .ovs-vswitchd.*|\1args: [sh, -c, \"$SCRIPT\"]\n\1livenessProbe: $PROBE|"
 
-setup_file() { deploy_example; }
+setup_file() { deploy_nodes; }
 
 @test "failed liveness probe of a gateway keeps its connections" {
   assert_stop_keeps_traffic guest-exec -n node-a 'touch /run/openvswitch/dead'

@@ -34,7 +34,7 @@ print_example() {
     jq --arg script "$script" "$SPLIT"
 }
 
-setup_file() { deploy_example; }
+setup_file() { deploy_nodes; }
 
 @test "deleted Open vSwitch pod of a gateway keeps its connections" {
   assert_stop_keeps_traffic k delete pod -l component=openvswitch --field-selector spec.nodeName=node-a

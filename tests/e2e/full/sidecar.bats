@@ -1,9 +1,9 @@
 #!/usr/bin/env bats
-# The example in manifests/sidecar. The drain comes last, as it removes node-a.
+# The example in manifests/sidecar.
 
 source "$BATS_TEST_DIRNAME/../sidecar.bash"
 
-setup_file() { deploy_example; }
+setup_file() { deploy_nodes; }
 
 @test "deleted pod keeps its flows and its Chassis row" {
   row=$(chassis_uuid node-c)
@@ -49,8 +49,4 @@ setup_file() { deploy_example; }
 @test "support bundle has the state of the nodes" {
   take_bundle
   assert_bundle_is_complete
-}
-
-@test "drain by the guide keeps traffic flowing" {
-  assert_drain_keeps_traffic
 }

@@ -6,7 +6,7 @@
 
 source "$BATS_TEST_DIRNAME/../helpers.bash"
 
-setup_file() { deploy_operator; }
+setup_file() { deploy_nodes; }
 
 ovn_releases() {
   k get ocn -o json | jq -r '[.items[].status.versions.ovn[:5]] | join(" ")'

@@ -4,7 +4,7 @@
 
 source "$BATS_TEST_DIRNAME/../helpers.bash"
 
-setup_file() { deploy_operator; }
+setup_file() { deploy_nodes; }
 
 count_connected_nodes() {
   k get ocn -o json |

@@ -6,7 +6,7 @@
 
 source "$BATS_TEST_DIRNAME/../helpers.bash"
 
-setup_file() { deploy_operator; }
+setup_file() { deploy_nodes; }
 
 update_steps() { k get ocn -o jsonpath='{.items[*].spec.currentUpdate.step}'; }
 

@@ -5,7 +5,7 @@
 source "$BATS_TEST_DIRNAME/../helpers.bash"
 
 # BFD detects a failure after 10 s.
-setup_file() { BFD_MULT=10 deploy_operator; }
+setup_file() { BFD_MULT=10 deploy_nodes; }
 
 # ovn_remote NODE
 ovn_remote() {
