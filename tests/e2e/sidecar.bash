@@ -35,16 +35,3 @@ assert_fails_over() {
 
   assert_loss east-west=0 "north-south=$2"
 }
-
-assert_drain_keeps_traffic() {
-  local id
-  id=$(system_id node-a)
-  start_flows 'east-west:vm2>vm3' 'north-south:vm3>outside'
-
-  drain_by_guide node-a
-
-  assert_loss east-west=0 "north-south=$MAX_PLANNED_LOSS"
-  assert_output 'ovn-controller has stopped' '' daemon_pids node-a ovn-controller
-  assert_output 'no row of node-a is left' 0 count_rows "$id"
-  assert_output_matches 'the other nodes are ready' '2 of 2 nodes ready' ovn-chassis status
-}
