@@ -157,6 +157,14 @@ fn wait_for_host(run: &mut Run<DaemonSet>, host: Option<&str>) {
     });
 }
 
+fn wait_for_parking(run: &mut Run<DaemonSet>, node: &str, cause: &str) {
+    run.wait_for(&format!("{node} to be parked for {cause}"), |snapshot| {
+        let lifecycle = &snapshot.nodes[node].chassis_node["status"]["lifecycle"];
+        anyhow::ensure!(lifecycle["parking"]["cause"] == cause, "{lifecycle}");
+        Ok(())
+    });
+}
+
 /// The invariants excuse an outage beside a gateway that claims nothing, so this test is explicit.
 #[test]
 #[ignore = "takes minutes: run `make test-full`"]
@@ -174,6 +182,32 @@ fn failed_switch_then_unclaimed_return() {
 
     run.perform(Action::Fail("chaos-a", Fault::NoClaims, Duration::ZERO));
     run.wait_for("convergence", invariants::check_converged);
+}
+
+/// Rule 5 of docs/failover.md. The port is down for longer than the invariants otherwise allow.
+#[test]
+#[ignore = "takes minutes: run `make test-full`"]
+fn failed_probe_waits_for_the_hold_down() {
+    let mut run = Run::start(None);
+
+    // The hold-down time grows to two minutes.
+    for _ in 0..4 {
+        run.perform(Action::CutUplink("chaos-b"));
+        wait_for_parking(&mut run, "chaos-b", "Failure");
+        run.perform(Action::RestoreUplink("chaos-b"));
+        wait_for_parking(&mut run, "chaos-b", "HoldDown");
+    }
+
+    run.perform(Action::Fail("chaos-a", Fault::Switch, CONVERGENCE_TIMEOUT));
+    wait_for_parking(&mut run, "chaos-a", "Failure");
+    run.wait_for("the end of the hold-down time", |snapshot| {
+        if !snapshot.nodes["chaos-b"].is_in_hold_down {
+            return Ok(());
+        }
+        assert_eq!(snapshot.ports["port-0"].bound_to, Some("chaos-a"));
+        anyhow::bail!("it is still running")
+    });
+    wait_for_host(&mut run, Some("chaos-b"));
 }
 
 pub fn run_sequence<P: Pods>(seed: u64) {
