@@ -14,14 +14,13 @@ use tokio::time::{Instant, sleep};
 use super::output::{CommandError, print_line};
 use super::plan::{self, Step, describe_disruptions, fails_over_to, plan_drain};
 use super::progress::DesiredState;
-use super::runner::{Runner, print_progress};
+use super::runner::{POLL_INTERVAL, Runner, print_progress};
 use super::shared_labels::SharedLabels;
 use super::target::NodeArgs;
 use super::view::NodeView;
 
 /// The controller reports a change of a gateway's ports within a few seconds.
 const PORT_REPORT_DELAY: Duration = Duration::from_secs(10);
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Flags of `drain`.
 #[derive(Debug, Args)]

@@ -9,18 +9,24 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use futures::future::ready;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
+use k8s_openapi::jiff::Timestamp;
 use kube::runtime::WatchStreamExt;
 use kube::runtime::watcher::{self, watch_object};
 use kube::{Api, ResourceExt};
 use ovn_chassis_runtime::k8s::cache::CachedResource;
+use ovn_chassis_runtime::k8s::pods::{PodView, unreachable_agent};
 use ovn_chassis_runtime::k8s::{Decoded, KubeError};
 use ovn_chassis_runtime::ops::{Shutdown, format_error_chain};
 use serde_json::Value;
+use tokio::time::sleep;
 
 use super::output::{CommandError, print_line};
 use super::progress::{self, DesiredState, Progress};
 use super::target::{Cluster, NodeArgs};
 use super::view::NodeView;
+
+/// How often a command reads what it does not watch.
+pub const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Tracks a command that changes nodes.
 pub struct Runner {
@@ -195,6 +201,7 @@ impl Runner {
         // A user who may not watch Nodes can still drain, but restored labels go unnoticed.
         let node = watch(cluster.nodes(), name);
         let mut node = pin!(node.filter_map(|event| ready(event.ok())));
+        let mut awaits_pod = false;
 
         loop {
             let update = tokio::select! {
@@ -204,6 +211,7 @@ impl Runner {
                     view.node = node;
                     Ok(())
                 }
+                () = sleep(POLL_INTERVAL), if awaits_pod => Ok(()),
                 else => bail!("node/{name}: the API server closed the watch"),
             };
             if let Err(error) = update {
@@ -219,11 +227,26 @@ impl Runner {
                 print_line(&format_progress(name, &summary.to_string()));
                 last_transfer = Some(summary);
             }
-            match progress::check(desired, view, &initial, force)? {
+            let mut progress = progress::check(desired, view, &initial, force)?;
+            awaits_pod = progress == Progress::Done && matches!(desired, DesiredState::Ready(_));
+            if awaits_pod && let Some(cause) = self.find_unready_pod(view).await {
+                progress = Progress::Pending(cause);
+            }
+            match progress {
                 Progress::Pending(message) => self.report_progress(name, &message),
                 Progress::Done => return Ok(()),
             }
         }
+    }
+
+    /// Describes the pod of the node's agent if it is not ready. The kubelet's probe can follow the
+    /// agent's report by several seconds, and `status` and the controller consider both. Like
+    /// `status`, this relies on the report alone if the pods cannot be listed.
+    async fn find_unready_pod(&self, view: &NodeView) -> Option<String> {
+        let pods = self.cluster.list_pods(&view.chassis, Some(&view.name));
+        let pods: Vec<_> = pods.await.ok()?.iter().map(PodView::from_pod).collect();
+        let after_grace_period = Timestamp::MAX;
+        unreachable_agent(view.chassis_node.as_ref()?, &pods, after_grace_period)
     }
 }
 

@@ -210,7 +210,7 @@ async fn fetch_rows(
     let mut pods = PodsByChassis::new();
     for chassis in chassis {
         // A user who may not list pods still sees the agents' last reports.
-        if let Ok(found) = cluster.list_pods(chassis).await {
+        if let Ok(found) = cluster.list_pods(chassis, None).await {
             pods.insert(ObjectKey::from_object(chassis), found);
         }
     }

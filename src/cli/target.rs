@@ -176,11 +176,15 @@ impl Cluster {
         Ok(all)
     }
 
-    /// Lists the pods of the daemons and the agents of an OVNChassis.
-    pub async fn list_pods(&self, chassis: &OVNChassis) -> Result<Vec<Pod>> {
+    /// Lists the pods of the daemons and the agents of an OVNChassis, on one node or on all.
+    pub async fn list_pods(&self, chassis: &OVNChassis, node: Option<&str>) -> Result<Vec<Pod>> {
+        let fields = match node {
+            Some(name) => format!("spec.nodeName={name},{NO_MIRROR_PODS}"),
+            None => NO_MIRROR_PODS.to_owned(),
+        };
         let params = ListParams::default()
             .labels(&chassis.pod_selector())
-            .fields(NO_MIRROR_PODS);
+            .fields(&fields);
         let api = self.api_in(&chassis.namespace().unwrap_or_default());
         Ok(list(&api, &params).await?)
     }

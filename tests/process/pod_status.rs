@@ -7,6 +7,8 @@ use test_support::poll_until;
 use test_support::sidecar::{pod_manifest, pod_name};
 use test_support::world::{DEFAULT_TIMEOUT, World};
 
+use crate::cli::{assert_command, assert_exit, spawn_in_namespace};
+
 fn set_ready_condition(world: &World, pod: &str, status: &str, since: &str) {
     let condition = json!({"type": "Ready", "status": status, "lastTransitionTime": since});
     let patch = json!({"conditions": [condition]});
@@ -62,6 +64,26 @@ fn unready_pod_overrides_stale_status() {
 
     set_ready_condition(&world, &pod, "True", "2001-02-03T05:05:06Z");
     wait_for_ovs_ready(&world, |text| !text.contains(&message));
+}
+
+/// The kubelet's probe follows the agent's report, and `status` considers both.
+#[test]
+fn undrain_waits_for_the_pod() {
+    let node = "probed-a";
+    let mut world = World::ready("probed", Topology::default().without_northd(), &[node], &[]);
+    let pod = pod_name(node);
+    world.wait_applied(node);
+    world.make_healthy(node);
+    assert_command(&world, "undrain probed-a", 0, &["undrained"]);
+
+    set_ready_condition(&world, &pod, "False", "2001-02-03T04:05:06Z");
+    let undrain = spawn_in_namespace(&world, "undrain probed-a");
+    let cause = format!("pod {pod} has not been ready");
+    assert_command(&world, "undrain probed-a --timeout 3s", 124, &[&cause]);
+
+    set_ready_condition(&world, &pod, "True", "2001-02-03T05:05:06Z");
+    assert_exit(undrain, 0, &["undrained"]);
+    assert_command(&world, "status", 0, &[]);
 }
 
 #[test]

@@ -158,7 +158,7 @@ impl Installation {
         for chassis in &chassis {
             let key = ObjectKey::from_object(chassis);
             let what = format!("the pods of OVNChassis {key}");
-            let found = or_record(archive, &what, cluster.list_pods(chassis).await);
+            let found = or_record(archive, &what, cluster.list_pods(chassis, None).await);
             daemon_pods.extend(found.map(|pods| (key, pods)));
         }
 
