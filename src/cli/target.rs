@@ -177,7 +177,11 @@ impl Cluster {
     }
 
     /// Lists the pods of the daemons and the agents of an OVNChassis, on one node or on all.
-    pub async fn list_pods(&self, chassis: &OVNChassis, node: Option<&str>) -> Result<Vec<Pod>> {
+    pub async fn list_pods(
+        &self,
+        chassis: &OVNChassis,
+        node: Option<&str>,
+    ) -> Result<Vec<Pod>, KubeError> {
         let fields = match node {
             Some(name) => format!("spec.nodeName={name},{NO_MIRROR_PODS}"),
             None => NO_MIRROR_PODS.to_owned(),
@@ -186,7 +190,7 @@ impl Cluster {
             .labels(&chassis.pod_selector())
             .fields(&fields);
         let api = self.api_in(&chassis.namespace().unwrap_or_default());
-        Ok(list(&api, &params).await?)
+        list(&api, &params).await
     }
 
     /// Lists the OVNChassisNodes of `chassis`, sorted by name. If `names` is not empty, returns

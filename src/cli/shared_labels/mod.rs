@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::Pod;
+use kube::Api;
 use kube::api::ListParams;
-use kube::{Api, ResourceExt};
 use ovn_chassis_api::lists::format_name_list;
 use ovn_chassis_runtime::k8s::KubeError;
 use ovn_chassis_runtime::k8s::pods::NO_MIRROR_PODS;
@@ -136,8 +136,7 @@ async fn fetch_other_pods(cluster: &Cluster, view: &NodeView) -> Result<Vec<Pod>
     let on_node = ListParams::default().fields(&fields);
     let mut pods: Vec<Pod> = list(&Api::all(cluster.client.clone()), &on_node).await?;
 
-    let api = cluster.api_in(&view.chassis.namespace().unwrap_or_default());
-    let own_pods: Vec<Pod> = list(&api, &on_node.labels(&view.chassis.pod_selector())).await?;
+    let own_pods = cluster.list_pods(&view.chassis, Some(&view.name)).await?;
     pods.retain(|pod| {
         own_pods
             .iter()

@@ -158,7 +158,8 @@ impl Installation {
         for chassis in &chassis {
             let key = ObjectKey::from_object(chassis);
             let what = format!("the pods of OVNChassis {key}");
-            let found = or_record(archive, &what, cluster.list_pods(chassis, None).await);
+            let listed = cluster.list_pods(chassis, None).await;
+            let found = or_record(archive, &what, listed.map_err(Into::into));
             daemon_pods.extend(found.map(|pods| (key, pods)));
         }
 
