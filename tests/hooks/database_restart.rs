@@ -7,19 +7,23 @@ use test_support::central::{Central, Topology};
 use crate::containers::{DATABASE_SCRIPT, start_database_behind_hook, start_switch};
 use crate::node::{CONTROLLER, Node, OVSDB, VSWITCHD, appctl, kill_process, ofctl, wait_until};
 
+const NODE_ADDRESS: &str = "192.0.2.1";
 const PEER_ADDRESS: &str = "192.0.2.2";
 const PEER_MAC: &str = "0a:00:00:00:00:02";
 
 /// Returns the packets for the peer to the node, so that the BFD session of their tunnel comes up.
+/// They get the peer's address as their source, because a tunnel may check both of its endpoints.
 fn reflect_tunnel(node: &Node) {
     node.vsctl(&format!(
-        "add-br br-phy -- set bridge br-phy other_config:hwaddr=\"{PEER_MAC}\""
+        "add-br br-phy -- set bridge br-phy other_config:hwaddr=\"{PEER_MAC}\" \
+         -- set open . external_ids:ovn-encap-ip={NODE_ADDRESS}"
     ));
-    let network = format!("{PEER_ADDRESS}/24");
+    let network = format!("{NODE_ADDRESS}/24");
     appctl(node, &["netdev-dummy/ip4addr", "br-phy", &network]);
     appctl(node, &["ovs/route/add", &network, "br-phy"]);
     appctl(node, &["tnl/neigh/set", "br-phy", PEER_ADDRESS, PEER_MAC]);
-    ofctl(node, &["add-flow", "br-phy", "actions=in_port"]);
+    let flow = format!("ip,actions=mod_nw_src:{PEER_ADDRESS},mod_nw_dst:{NODE_ADDRESS},in_port");
+    ofctl(node, &["add-flow", "br-phy", &flow]);
 }
 
 /// Waits until `ovn-controller` has acted on the local database. It then copies `token` from there.
