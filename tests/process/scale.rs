@@ -205,6 +205,14 @@ fn measure_write(world: &World) -> Duration {
     samples[WRITE_SAMPLES / 2]
 }
 
+/// Removes the gateway label, with the confirmation that a second drain within an hour needs.
+fn start_drain(world: &World, node: &str) {
+    let annotations = json!({ALLOW_LEAVING_ANNOTATION: "gateway"});
+    let labels = json!({GATEWAY_LABEL: null});
+    let patch = json!({"metadata": {"labels": labels, "annotations": annotations}});
+    world.kube.merge(NODE, "", node, patch);
+}
+
 /// Returns the time from removing the gateway label until the node is reported as evacuated.
 ///
 /// This watches the OVNChassis as `kubectl wait` does, because polling it would cost the API server
@@ -219,7 +227,7 @@ fn measure_drain(world: &World, node: &str) -> Duration {
     let events = runtime().block_on(watch).unwrap();
 
     let started = Instant::now();
-    world.label(node, &[(GATEWAY_LABEL, None)]);
+    start_drain(world, node);
     let evacuated = async {
         let mut events = pin!(events);
         while let Some(event) = events.next().await {
@@ -298,7 +306,7 @@ fn measure_takeover(world: &mut World) -> Duration {
     // `start_controller` would delete the Lease.
     let successor = world.controller_command(&[], &CONTROLLER_ENV).start();
     world.controllers.push(successor);
-    world.label(&node, &[(GATEWAY_LABEL, None)]);
+    start_drain(world, &node);
     poll_with_interval("the drain", TAKEOVER_TIMEOUT, POLL_INTERVAL, || {
         is_evacuated(&world.chassis_object(), &node)
     });
