@@ -33,6 +33,7 @@ pub mod pki;
 pub mod proxy;
 mod reconciles;
 pub mod recorder;
+pub mod releases;
 pub mod scratch;
 mod seed;
 pub mod sidecar;
