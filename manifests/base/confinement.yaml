@@ -36,7 +36,7 @@ spec:
   variables:
   # A kustomize overlay replaces the text between the single quotes in the first two.
   - name: image
-    expression: "'ovn-chassis:0.1.0'"
+    expression: "'ovn-chassis:0.2.0'"
   - name: pullSecrets
     expression: "['']"
   - name: ownNamespace

@@ -69,7 +69,7 @@ spec:
       - name: controller
         # The controller copies the image, pull policy and pull Secrets from its own Pod to all pods
         # that it creates.
-        image: ovn-chassis:0.1.0
+        image: ovn-chassis:0.2.0
         imagePullPolicy: IfNotPresent
         command: [ovn-chassis]
         args:

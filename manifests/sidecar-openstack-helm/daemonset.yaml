@@ -24,7 +24,7 @@ spec:
       tolerations: [{operator: Exists}]
       containers:
       - name: agent
-        image: registry.example/ovn-chassis:0.1.0
+        image: registry.example/ovn-chassis:0.2.0
         args: [agent]
         env:
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}

@@ -25,7 +25,7 @@ spec:
       terminationGracePeriodSeconds: 360
       initContainers:
       - name: agent
-        image: &ovn-chassis registry.example/ovn-chassis:0.1.0
+        image: &ovn-chassis registry.example/ovn-chassis:0.2.0
         restartPolicy: Always
         args: [agent]
         env:
@@ -48,7 +48,7 @@ spec:
       containers:
       - name: ovsdb-server
         # Any image with Open vSwitch and OVN.
-        image: &image registry.example/ovn-chassis:0.1.0
+        image: &image registry.example/ovn-chassis:0.2.0
         command: [/opt/ovn-chassis/ovn-chassis, hook, start, ovsdb-server, --]
         args:
         - sh

@@ -18,7 +18,7 @@ use ovn_chassis_api::{
     MAX_STATUS_NAME_LENGTH, MAX_STATUS_STRING_LENGTH, OVNChassisNode, OVNChassisNodeStatus,
 };
 use ovn_chassis_runtime::k8s::call::{BACKOFF, now};
-use ovn_chassis_runtime::k8s::{Cache, Decoded, ObjectKey, Result, call};
+use ovn_chassis_runtime::k8s::{Cache, Decoded, KubeError, ObjectKey, Result, call, merge_patch};
 use ovn_chassis_runtime::ops::one_thread::sleep_until;
 use ovn_chassis_runtime::ops::{PolicyTimer, format_error_chain};
 use serde_json::{Value, json};
@@ -40,7 +40,7 @@ pub fn plan_status(
     current: Option<&OVNChassisNodeStatus>,
     now: &Time,
 ) -> Option<OVNChassisNodeStatus> {
-    let current = current.cloned().unwrap_or_default();
+    let current = agent_part(current.cloned());
     let mut conditions = current.conditions.clone();
     conditions.retain(|old| report.conditions.iter().any(|new| new.type_ == old.type_));
     for condition in &report.conditions {
@@ -53,11 +53,7 @@ pub fn plan_status(
         reported_by,
         ..report.status.clone()
     });
-    let current_without_lifecycle = OVNChassisNodeStatus {
-        lifecycle: None,
-        ..current
-    };
-    (current_without_lifecycle != status).then_some(status)
+    (current != status).then_some(status)
 }
 
 /// Logs the conditions that have changed. Unlike the status, the log keeps their history, and does
@@ -127,7 +123,7 @@ pub async fn sync_status(
             && let Some(status) =
                 plan_status(&report, pod, chassis_node.status.as_ref(), &Time(now()))
         {
-            match write_status(&api, &key, &status).await {
+            match write_status(&api, &chassis_node, &status).await {
                 Ok(Decoded(updated)) => {
                     count_outcome(&metrics.reports, true);
                     delays = BACKOFF.build();
@@ -171,7 +167,38 @@ fn is_stale(report: &Report, chassis_node: &OVNChassisNode) -> bool {
     report.uid != metadata.uid || report.generation < metadata.generation.unwrap_or_default()
 }
 
+/// Writes as much of the status as the installed CRD can store.
+///
+/// Server-side apply removes what an agent of another release has reported, which would otherwise
+/// pass for current. But it fails with status 500 where a merge patch would prune a field, so a dry
+/// run of that patch shows which fields to leave out.
 async fn write_status(
+    api: &Api<Decoded<OVNChassisNode>>,
+    chassis_node: &OVNChassisNode,
+    status: &OVNChassisNodeStatus,
+) -> Result<Decoded<OVNChassisNode>> {
+    let key = ObjectKey::from_object(chassis_node);
+    match apply_status(api, &key, status).await {
+        Err(KubeError::Status { message, .. }) if message.contains("not declared in schema") => {}
+        result => return result,
+    }
+
+    let patch = merge_patch(&agent_part(chassis_node.status.clone()), status);
+    let patch = Patch::Merge(json!({"status": patch.unwrap_or_else(|| json!({}))}));
+    let params = PatchParams::default().dry_run();
+    let request = api.patch_status(&key.name, &params, &patch);
+    let Decoded(pruned) = call(format!("status of OVNChassisNode {key}"), request).await?;
+    apply_status(api, &key, &agent_part(pruned.status)).await
+}
+
+fn agent_part(status: Option<OVNChassisNodeStatus>) -> OVNChassisNodeStatus {
+    OVNChassisNodeStatus {
+        lifecycle: None,
+        ..status.unwrap_or_default()
+    }
+}
+
+async fn apply_status(
     api: &Api<Decoded<OVNChassisNode>>,
     key: &ObjectKey,
     status: &OVNChassisNodeStatus,

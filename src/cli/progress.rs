@@ -181,13 +181,15 @@ fn is_reached(desired: DesiredState, view: &NodeView, lifecycle: &Lifecycle) -> 
             // The OVNChassisNode holds the result, and its update may arrive after the record's.
             let is_evacuated = record.gateway_evacuated && lifecycle.gateway_evacuated;
             let was_never_gateway = phase.is_in_service();
-            let is_or_becomes_gateway =
-                record.serves_as_gateway || spec.gateway_flag || spec.role == Role::Gateway;
+            let is_or_becomes_gateway = record.serves_as_gateway
+                || spec.gateway_flag.is_set()
+                || spec.role == Role::Gateway;
             !is_or_becomes_gateway && (is_evacuated || was_never_gateway)
         }
         DesiredState::Gone => false,
         DesiredState::Ready(role) => {
-            let has_role = spec.role == role && spec.gateway_flag == (role == Role::Gateway);
+            let has_role =
+                spec.role == role && spec.gateway_flag.is_set() == (role == Role::Gateway);
             let is_final_phase = match phase {
                 NodePhase::Active => true,
                 NodePhase::Parked => {

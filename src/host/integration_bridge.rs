@@ -328,3 +328,21 @@ fn log_failure(cause: &str) {
          ovn-controller"
     );
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_the_snapshot_of_each_release() {
+        for stored in test_support::releases::stored(&format!("run/{SAVED_FILE}")) {
+            let (header, mut messages) = open_snapshot(&stored.path).unwrap();
+            assert!(matches!(header, Header::Saved { .. }));
+            assert!(!messages.fill_buf().unwrap().is_empty());
+
+            let file = BufReader::new(GzDecoder::new(File::open(&stored.path).unwrap()));
+            let written = serde_json::from_str(&file.lines().next().unwrap().unwrap()).unwrap();
+            stored.assert_whole("Run directory", &written, &serde_json::json!(header), &[]);
+        }
+    }
+}

@@ -78,7 +78,36 @@ struct Snapshot {
     errors: Vec<String>,
 }
 
+/// A [`Snapshot`] in format 1 of the run directory.
+#[derive(Deserialize)]
+struct SnapshotFormat1 {
+    boot_id: String,
+    saved_at: Duration,
+    bridges: Vec<(Bridge, Tables)>,
+    errors: Vec<String>,
+}
+
+impl From<SnapshotFormat1> for Snapshot {
+    fn from(old: SnapshotFormat1) -> Self {
+        Self {
+            saved_at: SavedAt {
+                boot_id: old.boot_id,
+                uptime: old.saved_at,
+            },
+            bridges: old.bridges,
+            errors: old.errors,
+        }
+    }
+}
+
 impl Snapshot {
+    fn parse(text: &str) -> serde_json::Result<Self> {
+        let format_1 = serde_json::from_str::<SnapshotFormat1>(text);
+        format_1
+            .map(Self::from)
+            .or_else(|_| serde_json::from_str(text))
+    }
+
     fn tables_of(&self, bridge: &Bridge) -> Option<&Tables> {
         self.bridges
             .iter()
@@ -259,7 +288,8 @@ impl LocalNode {
         if text.is_empty() {
             return Ok(None);
         }
-        serde_json::from_str(&text).context("the saved rules are corrupt")
+        let snapshot = Snapshot::parse(&text).context("the saved rules are corrupt")?;
+        Ok(Some(snapshot))
     }
 
     fn report_errors(&self, errors: &[String]) {
@@ -301,5 +331,19 @@ mod tests {
             uptime: Duration::from_secs(seconds),
         };
         assert_eq!(at("a", 100).is_recent_at(&at(boot_id, now)), expected);
+    }
+
+    #[test]
+    fn reads_the_snapshot_of_each_release() {
+        for stored in test_support::releases::stored(&format!("run/{SAVED_FILE}")) {
+            let snapshot = Snapshot::parse(&stored.text()).unwrap();
+            let moves = [
+                ("/boot_id", "/saved_at/boot_id"),
+                ("/saved_at", "/saved_at/uptime"),
+            ];
+            let reread = serde_json::json!(snapshot);
+            stored.assert_whole("Run directory", &stored.json(), &reread, &moves);
+            assert_eq!(snapshot.bridges[0].1.flow_count(), 2);
+        }
     }
 }

@@ -82,3 +82,18 @@ impl StateDir {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_the_files_of_each_release() {
+        for stored in test_support::releases::stored(&format!("run/{RESPONSE_FILE}")) {
+            let state_dir = StateDir::new(stored.path.parent().unwrap());
+            assert_eq!(state_dir.read_has_gateway_rows(), Some(true));
+            let response = serde_json::json!(state_dir.read_stop_response());
+            stored.assert_whole("Run directory", &stored.json(), &response, &[]);
+        }
+    }
+}

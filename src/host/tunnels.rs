@@ -344,4 +344,12 @@ mod tests {
             results.contains(&true)
         });
     }
+
+    #[test]
+    fn reads_the_list_of_each_release() {
+        for stored in test_support::releases::stored(&format!("run/{FORWARDING_FILE}")) {
+            let names = parse_tunnel_list(&stored.text(), Duration::MAX, Duration::MAX);
+            assert_eq!(names.len(), 2, "{}", stored.path.display());
+        }
+    }
 }

@@ -507,4 +507,12 @@ mod tests {
         let timeout = other_restart_timeout(Duration::from_secs(stop_secs));
         assert_eq!(timeout, Duration::from_secs(wait_secs));
     }
+
+    #[test]
+    fn reads_the_restart_of_each_release() {
+        for stored in test_support::releases::stored("run/ovs-vswitchd.restart") {
+            let restart = WarmRestart::parse(&stored.text()).unwrap();
+            assert_eq!(restart.serialize(), stored.text());
+        }
+    }
 }

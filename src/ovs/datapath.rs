@@ -256,6 +256,13 @@ pub async fn remove_wait_before_clear(dirs: &RunDirs) -> Result<(), AppctlError>
     mutate_settings(dirs, vec![delete]).await
 }
 
+/// Removes the value of `ovn-ofctrl-wait-before-clear` that the operator's pods kept in format 1 of
+/// the node's database. It would pass for an administrator's, and cut the wait short.
+pub async fn migrate_wait_before_clear(dirs: &RunDirs) -> Result<(), AppctlError> {
+    let entry = Datum::map([(WAIT_BEFORE_CLEAR_KEY, "8000")]);
+    mutate_settings(dirs, vec![Mutation::delete("external_ids", entry)]).await
+}
+
 #[cfg(test)]
 mod tests {
     use rstest::rstest;

@@ -18,6 +18,7 @@ mod gateway_probe;
 mod health;
 mod metrics;
 mod operator;
+mod other_releases;
 mod packets;
 mod resource_usage;
 mod restarts;

@@ -18,7 +18,7 @@ spec:
       hostPID: true
       initContainers:
       - name: permissions
-        image: &image registry.example/ovn-chassis:0.1.0
+        image: &image registry.example/ovn-chassis:0.2.0
         command: [chown, -R, "42424:42424", /run/openvswitch]
         volumeMounts: &mounts [{name: run, mountPath: /run/openvswitch}]
       containers:
@@ -59,7 +59,7 @@ spec:
       hostPID: true
       initContainers:
       - name: controller-init
-        image: &image registry.example/ovn-chassis:0.1.0
+        image: &image registry.example/ovn-chassis:0.2.0
         securityContext: {privileged: true}
         env:
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}

@@ -9,6 +9,7 @@
 )]
 
 mod chart;
+mod compatibility;
 mod links;
 mod rbac;
 mod reference;

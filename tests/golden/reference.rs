@@ -1,10 +1,12 @@
 //! Generates the command, field and metric pages in `docs/reference`, and checks the page of
 //! the conditions.
 
+use kube::CustomResourceExt;
 use ovn_chassis::agent::metrics::AgentMetrics;
 use ovn_chassis_api::reason::{
     CentralReason, MaintenanceReason, MissingNodesReason, NodeReason, Reason, RolloutReason,
 };
+use ovn_chassis_api::{OVNChassis, OVNChassisNode};
 use ovn_chassis_controller::ControllerMetrics;
 use ovn_chassis_operator::OperatorMetrics;
 use ovn_chassis_runtime::ops::Metrics;
@@ -156,7 +158,8 @@ fn fields_page() {
         "# Fields\n\nGenerated from the Rust types. `kubectl explain` shows the same text.\n"
             .to_owned();
     let mut operator_rows = Vec::new();
-    for crd in ovn_chassis_api::crds() {
+    // The installed CRD of the OVNChassisNode does not list the values of its enums.
+    for crd in [OVNChassis::crd(), OVNChassisNode::crd()] {
         let names = &crd.spec.names;
         let version = &crd.spec.versions[0];
         let schema = serde_json::to_value(&version.schema).unwrap();

@@ -41,7 +41,7 @@ fn sample_node(chassis: &OVNChassis) -> OVNChassisNode {
     let spec = OVNChassisNodeSpec {
         node_ip: Some("192.0.2.11".to_owned()),
         system_id: Some("3f0e8cb1-52a2-4e2c-8d0a-2f6f1a1c9b11".to_owned()),
-        gateway_flag: true,
+        gateway_flag: true.into(),
         ..chassis_node.spec
     };
     chassis_node.spec = node::with_settings(chassis, spec);

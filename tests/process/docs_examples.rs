@@ -81,7 +81,7 @@ const REPLACEMENTS: [(&str, &str); 3] = [
 ];
 
 const PUBLISHED_CHART: &str = "oci://registry.example/charts/ovn-chassis";
-const CHART_ARCHIVE: &str = "ovn-chassis-0.1.0.tgz";
+const CHART_ARCHIVE: &str = "ovn-chassis-0.2.0.tgz";
 const LOCAL_CHART: &str = "chart --set image.repository=registry.example/ovn-chassis";
 
 /// The only system binaries in `PATH`, so that a command meant for a node cannot run by accident.
@@ -288,7 +288,7 @@ fn exceptions_are_still_needed() {
 
     let script = std::fs::read_to_string(repository_root().join("tests/lab/build-image")).unwrap();
     assert!(
-        script.contains("-f Dockerfile ."),
+        script.contains(r#"-f "${3-.}/Dockerfile" "${3-.}""#),
         "the lab does not build the Dockerfile"
     );
 }

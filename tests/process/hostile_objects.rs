@@ -4,7 +4,8 @@
 use serde_json::{Value, json};
 use test_support::central::Topology;
 use test_support::kube_api::{
-    CONFIG_MAP, CRD, JOB, KubeApi, NAMESPACE, NODE, OVN_CHASSIS_NODE, POD, SERVICE_ACCOUNT,
+    CONFIG_MAP, CRD, JOB, KubeApi, NAMESPACE, NODE, OVN_CHASSIS, OVN_CHASSIS_NODE, POD,
+    SERVICE_ACCOUNT,
 };
 use test_support::logs::wait_for_count;
 use test_support::sidecar::{pod_manifest, pod_name};
@@ -251,15 +252,13 @@ fn remove_enums(schema: &mut Value) {
     }
 }
 
-/// Installs CRDs that accept any enum value, as those of a later release might.
-fn install_later_crds(world: &mut World) {
+/// Lets an OVNChassis have any enum value, as the CRD of a later release might.
+fn install_later_crd(world: &mut World) {
     world.control_plane.discard_on_drop = true;
-    for plural in ["ovnchassis", "ovnchassisnodes"] {
-        let name = format!("{plural}.ovn.openstack.c5c3.io");
-        let mut spec = world.kube.get(CRD, "", &name).unwrap()["spec"].take();
-        remove_enums(&mut spec);
-        world.kube.merge(CRD, "", &name, json!({"spec": spec}));
-    }
+    let name = "ovnchassis.ovn.openstack.c5c3.io";
+    let mut spec = world.kube.get(CRD, "", name).unwrap()["spec"].take();
+    remove_enums(&mut spec);
+    world.kube.merge(CRD, "", name, json!({"spec": spec}));
 }
 
 #[test]
@@ -269,16 +268,13 @@ fn values_of_a_later_release_stop_nothing_else() {
     let mut world = World::ready("later", topology, &[node], &[node]);
     world.wait_gateway(node);
     let uid = world.chassis_node(node).unwrap()["metadata"]["uid"].clone();
-    install_later_crds(&mut world);
+    install_later_crd(&mut world);
 
     // The later controller writes its values. The agent changes nothing, and says why.
     world.controllers[0].terminate(DEFAULT_TIMEOUT);
     let namespace = world.namespace.clone();
     let spec = json!({"spec": {"role": "Later", "encapType": "later", "gatewayFlag": true}});
-    poll_until("the new CRD to be served", DEFAULT_TIMEOUT, || {
-        let kube = &world.kube;
-        kube.try_merge(OVN_CHASSIS_NODE, &namespace, node, "", &spec)
-    });
+    world.kube.merge(OVN_CHASSIS_NODE, &namespace, node, spec);
     let status = json!({"lifecycle": {"phase": "Later"}});
     world
         .kube
@@ -299,7 +295,11 @@ fn values_of_a_later_release_stop_nothing_else() {
     assert!(world.job("evacuate", node).is_none());
 
     // It does not guess what a user meant.
-    patch_spec(&world, json!({"deletionPolicy": "Later"}));
+    let spec = json!({"spec": {"deletionPolicy": "Later"}});
+    poll_until("the new CRD to be served", DEFAULT_TIMEOUT, || {
+        let kube = &world.kube;
+        kube.try_merge(OVN_CHASSIS, &namespace, &world.chassis, "", &spec)
+    });
     let field = "spec.deletionPolicy";
     world.wait_condition_message("SpecAccepted", "False", "UnreadableSpec", &[field]);
     world.wait_condition("Ready", "False", "NotAllReady");

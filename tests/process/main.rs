@@ -47,6 +47,7 @@ mod node_account;
 mod node_ownership;
 mod node_removal;
 mod operator;
+mod other_releases;
 mod ovn_versions;
 mod placement;
 mod pod_status;

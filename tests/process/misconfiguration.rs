@@ -138,12 +138,17 @@ fn outdated_crds_are_reported() {
         &[node],
     );
 
-    // Install CRDs that lack `spec.machine`.
+    // Install CRDs that lack `spec.machine`, and prune unknown fields as those of 0.1.0 do.
     lift_protection(&world.control_plane, NODE_CRD);
     let crds = ControlPlane::crds();
     let (before, rest) = crds.split_once("              machine:\n").unwrap();
     let (_, after) = rest.split_once("                type: string\n").unwrap();
-    world.control_plane.apply_crds(&format!("{before}{after}"));
+    let (chassis_crd, before) = before.split_once("name: ovnchassisnodes.").unwrap();
+    let node_crd = format!("name: ovnchassisnodes.{before}{after}");
+    let node_crd = node_crd.replace("unknown-fields: true", "unknown-fields: null");
+    world
+        .control_plane
+        .apply_crds(&format!("{chassis_crd}{node_crd}"));
     poll_until_true("the API server to prune the field", DEFAULT_TIMEOUT, || {
         is_field_pruned(&world, node)
     });

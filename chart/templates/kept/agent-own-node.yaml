@@ -59,6 +59,12 @@ spec:
       : 'the agent of node ' + variables.nodeOfToken + ' may not write the status of OVNChassisNode ' + request.name
   - expression: object.?status.?lifecycle == oldObject.?status.?lifecycle
     message: status.lifecycle is the controller's; an agent may not change it
+  # The CRD keeps fields that it does not know, and so cannot limit their size. JSON takes up to six
+  # bytes for a character, and the rest of etcd's 1.5 MiB is for the controller.
+  - expression: >-
+      !has(object.status) || size('%s'.format([object.status.filter(field, field != 'lifecycle')
+      .map(field, [field, object.status[field]])])) <= 196608
+    message: the status that an agent reports may have at most 196,608 characters
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

@@ -6,7 +6,7 @@ metadata:
     helm.sh/resource-policy: keep
     kustomize.toolkit.fluxcd.io/prune: disabled
   labels:
-    ovn.openstack.c5c3.io/protected-by: ovn-chassis-0.1.0
+    ovn.openstack.c5c3.io/protected-by: ovn-chassis-0.2.0
   name: ovnchassis.ovn.openstack.c5c3.io
 spec:
   group: ovn.openstack.c5c3.io

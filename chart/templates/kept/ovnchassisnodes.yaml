@@ -6,7 +6,7 @@ metadata:
     helm.sh/resource-policy: keep
     kustomize.toolkit.fluxcd.io/prune: disabled
   labels:
-    ovn.openstack.c5c3.io/protected-by: ovn-chassis-0.1.0
+    ovn.openstack.c5c3.io/protected-by: ovn-chassis-0.2.0
   name: ovnchassisnodes.ovn.openstack.c5c3.io
 spec:
   group: ovn.openstack.c5c3.io
@@ -99,15 +99,14 @@ spec:
                     type: array
                   reason:
                     description: Machine-readable reason why the removal is blocked.
-                    enum:
-                    - LastGateway
-                    - SuccessorBusy
-                    - RemovalBlocked
+                    maxLength: 32
+                    pattern: ^[A-Za-z0-9]+$
                     type: string
                 required:
                 - message
                 - reason
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
               bridgeMappings:
                 description: Physical networks and their bridges.
                 items:
@@ -171,10 +170,12 @@ spec:
                       required:
                       - address
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                   required:
                   - bridge
                   - physicalNetwork
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                 maxItems: 64
                 type: array
               certificate:
@@ -194,6 +195,7 @@ spec:
                 required:
                 - issuer
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
               chassisName:
                 description: Name of the OVNChassis, in the same namespace, that owns the node.
                 type: string
@@ -214,9 +216,8 @@ spec:
                 properties:
                   change:
                     description: Whether the pods or the settings are updated.
-                    enum:
-                    - Pods
-                    - Settings
+                    maxLength: 32
+                    pattern: ^[A-Za-z0-9]+$
                     type: string
                   park:
                     description: Whether the node's gateway ports must be elsewhere.
@@ -234,12 +235,8 @@ spec:
                     type: string
                   step:
                     description: The current step.
-                    enum:
-                    - Staging
-                    - Parking
-                    - ReplacingOVS
-                    - ReplacingController
-                    - Verifying
+                    maxLength: 32
+                    pattern: ^[A-Za-z0-9]+$
                     type: string
                   stepTime:
                     description: When the step began.
@@ -251,12 +248,12 @@ spec:
                 - step
                 - stepTime
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
               datapathType:
                 default: system
                 description: Datapath of the bridges.
-                enum:
-                - system
-                - netdev
+                maxLength: 32
+                pattern: ^[A-Za-z0-9]+$
                 type: string
               encapCIDRs:
                 description: >-
@@ -269,9 +266,8 @@ spec:
               encapType:
                 default: geneve
                 description: Tunnel protocol.
-                enum:
-                - geneve
-                - vxlan
+                maxLength: 32
+                pattern: ^[A-Za-z0-9]+$
                 type: string
               external:
                 description: Whether the OVNChassis has `spec.externalPods`.
@@ -290,8 +286,9 @@ spec:
                 maxItems: 16
                 type: array
               gatewayFlag:
-                default: false
-                description: Whether to set `enable-chassis-as-gw`.
+                description: >-
+                  Whether to set `enable-chassis-as-gw`. If this is unset, the node keeps what it
+                  has.
                 type: boolean
               generateChassisMACs:
                 description: Whether to derive `ovn-chassis-mac-mappings` from the system-id.
@@ -367,10 +364,8 @@ spec:
                 description: |-
                   The role that the node's labels select, unless `blockedRemoval` is set: `Gateway`, `Chassis`
                   or `None`.
-                enum:
-                - Chassis
-                - Gateway
-                - None
+                maxLength: 32
+                pattern: ^[A-Za-z0-9]+$
                 type: string
               skipVerification:
                 description: Whether to apply this revision without verifying it, and never to revert it.
@@ -424,6 +419,7 @@ spec:
                     - revision
                     - updateTime
                     type: object
+                    x-kubernetes-preserve-unknown-fields: true
                   settings:
                     description: The latest update of its settings.
                     properties:
@@ -457,6 +453,7 @@ spec:
                     - revision
                     - updateTime
                     type: object
+                    x-kubernetes-preserve-unknown-fields: true
                   stagingFailure:
                     description: Set if new pods could not start. The node keeps its pods, and tries again later.
                     properties:
@@ -475,7 +472,9 @@ spec:
                     - revision
                     - time
                     type: object
+                    x-kubernetes-preserve-unknown-fields: true
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
               uplinkOverrides:
                 description: |-
                   The Node's annotation `ovn.openstack.c5c3.io/uplinks`, which overrides the interfaces in
@@ -485,6 +484,7 @@ spec:
             - chassisName
             - nodeName
             type: object
+            x-kubernetes-preserve-unknown-fields: true
           status:
             description: The observed state of one chassis node.
             properties:
@@ -551,6 +551,7 @@ spec:
                   - status
                   - type
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                 maxItems: 10
                 type: array
                 x-kubernetes-list-map-keys:
@@ -610,6 +611,7 @@ spec:
                       - localnetPort
                       - mac
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                     maxItems: 256
                     type: array
                   failedSuccessors:
@@ -631,14 +633,8 @@ spec:
                           type: string
                         request:
                           description: Why a node is parked.
-                          enum:
-                          - Request
-                          - Cordon
-                          - Failure
-                          - Restart
-                          - Stop
-                          - FailedReturn
-                          - HoldDown
+                          maxLength: 32
+                          pattern: ^[A-Za-z0-9]+$
                           type: string
                         systemID:
                           description: The system-id of the chassis. It is the node's own if its ports did not return.
@@ -649,6 +645,7 @@ spec:
                       - message
                       - systemID
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                     maxItems: 64
                     type: array
                   failure:
@@ -671,10 +668,8 @@ spec:
                       role:
                         default: Chassis
                         description: The node's desired role at the time of the failure.
-                        enum:
-                        - Chassis
-                        - Gateway
-                        - None
+                        maxLength: 32
+                        pattern: ^[A-Za-z0-9]+$
                         type: string
                       uid:
                         description: UID of the Job. A new Job with the same name is a new attempt.
@@ -686,6 +681,7 @@ spec:
                     - reason
                     - uid
                     type: object
+                    x-kubernetes-preserve-unknown-fields: true
                   gatewayEvacuated:
                     description: |-
                       Whether both databases confirmed that the node has no gateway assignments. Reset when the
@@ -724,6 +720,7 @@ spec:
                       required:
                       - count
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                     maxItems: 64
                     type: array
                   hasGatewayRows:
@@ -745,6 +742,7 @@ spec:
                     required:
                     - doublings
                     type: object
+                    x-kubernetes-preserve-unknown-fields: true
                   lastTransfer:
                     description: >-
                       The result of the connection transfer in the latest planned move or return of
@@ -765,17 +763,8 @@ spec:
                               type: string
                             reason:
                               description: Machine-readable reason.
-                              enum:
-                              - NotOffered
-                              - BatchTooLarge
-                              - Unreachable
-                              - TimedOut
-                              - Interrupted
-                              - ConntrackUnavailable
-                              - ZoneMissing
-                              - TableFull
-                              - Conflict
-                              - UnsupportedProtocol
+                              maxLength: 32
+                              pattern: ^[A-Za-z0-9]+$
                               type: string
                             source:
                               description: Name of the old gateway.
@@ -786,6 +775,7 @@ spec:
                           - reason
                           - source
                           type: object
+                          x-kubernetes-preserve-unknown-fields: true
                         maxItems: 64
                         type: array
                       incompleteRouters:
@@ -807,6 +797,7 @@ spec:
                     - missed
                     - transferred
                     type: object
+                    x-kubernetes-preserve-unknown-fields: true
                   lastTransitionTime:
                     description: Time of the last phase change.
                     format: date-time
@@ -833,14 +824,8 @@ spec:
                         description: |-
                           The first of these that applies: `Request`, `Cordon`, `Failure`, `Restart`, `Stop`,
                           `FailedReturn` or `HoldDown`.
-                        enum:
-                        - Request
-                        - Cordon
-                        - Failure
-                        - Restart
-                        - Stop
-                        - FailedReturn
-                        - HoldDown
+                        maxLength: 32
+                        pattern: ^[A-Za-z0-9]+$
                         type: string
                       until:
                         description: |-
@@ -851,20 +836,11 @@ spec:
                     required:
                     - cause
                     type: object
+                    x-kubernetes-preserve-unknown-fields: true
                   phase:
                     description: The phase of a node in its lifecycle.
-                    enum:
-                    - Pending
-                    - Active
-                    - MovingTraffic
-                    - Parked
-                    - Returning
-                    - ClearingFlag
-                    - RemovingRows
-                    - Evacuated
-                    - Stopping
-                    - Deregistering
-                    - Gone
+                    maxLength: 32
+                    pattern: ^[A-Za-z0-9]+$
                     type: string
                   podSelection:
                     description: |-
@@ -878,10 +854,8 @@ spec:
                       Set while gateway ports have yet to move from or to the node. While it is `Running` on any
                       node, rollouts do not replace pods or settings on nodes that are in sync with the Southbound
                       database. `Blocked` means that the move would interrupt traffic.
-                    enum:
-                    - Running
-                    - Blocked
-                    - null
+                    maxLength: 32
+                    pattern: ^[A-Za-z0-9]+$
                     type: string
                   ports:
                     description: "Up to 64 affected ports: those still bound to the node, or those left without a gateway."
@@ -914,6 +888,7 @@ spec:
                       - network
                       - reachableFrom
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                     maxItems: 64
                     type: array
                   reason:
@@ -955,6 +930,7 @@ spec:
                     - id
                     - observedGeneration
                     type: object
+                    x-kubernetes-preserve-unknown-fields: true
                   syncGeneration:
                     description: |-
                       Incremented to request a sync before gateway ports move from or to the node. They move once
@@ -971,11 +947,8 @@ spec:
                             On the old gateway `Send`, or `SendAndDelete` once it no longer needs its entries. On the
                             new one, `Replace` before the ports move, and `Add` afterwards, which keeps the entries that
                             it has.
-                          enum:
-                          - Send
-                          - SendAndDelete
-                          - Replace
-                          - Add
+                          maxLength: 32
+                          pattern: ^[A-Za-z0-9]+$
                           type: string
                         address:
                           description: "`IP:PORT` of the other end."
@@ -1013,9 +986,11 @@ spec:
                       - routers
                       - timeoutSeconds
                       type: object
+                      x-kubernetes-preserve-unknown-fields: true
                     maxItems: 64
                     type: array
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
               observed:
                 description: The settings in the node's local Open vSwitch database.
                 properties:
@@ -1036,7 +1011,9 @@ spec:
                     maxLength: 4096
                     type: string
                   gatewayFlag:
-                    description: Whether `ovn-cms-options` contains `enable-chassis-as-gw`.
+                    description: |-
+                      Whether the options that `ovn-controller` uses contain `enable-chassis-as-gw`. If this is
+                      unset, `cmsOptions` decides.
                     type: boolean
                   hostname:
                     description: The value of `hostname`.
@@ -1051,6 +1028,7 @@ spec:
                     maxLength: 4096
                     type: string
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
               observedGeneration:
                 description: The generation of the spec that `appliedHash` corresponds to.
                 format: int64
@@ -1074,11 +1052,8 @@ spec:
                       description: |-
                         `Unanswered` after two seconds without an answer, and `Answered` after five seconds with
                         answers. `Unknown` until then, and while the uplink is down.
-                      enum:
-                      - Answered
-                      - Unanswered
-                      - Unknown
-                      maxLength: 256
+                      maxLength: 32
+                      pattern: ^[A-Za-z0-9]+$
                       type: string
                     target:
                       description: The address that is probed, and its VLAN.
@@ -1089,6 +1064,7 @@ spec:
                   - state
                   - target
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                 maxItems: 64
                 type: array
               reportedBy:
@@ -1110,16 +1086,14 @@ spec:
                     type: string
                   state:
                     description: The state of the verification.
-                    enum:
-                    - Verifying
-                    - Verified
-                    - Failed
-                    - Inconclusive
+                    maxLength: 32
+                    pattern: ^[A-Za-z0-9]+$
                     type: string
                 required:
                 - name
                 - state
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
               stopRequest:
                 description: |-
                   Set while the preStop hook of ovs-vswitchd runs on a node with gateway rows. It parks the
@@ -1139,6 +1113,7 @@ spec:
                 - generation
                 - id
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
               transferEndpoint:
                 description: Set with `spec.transferConnections`, if the node may host gateway ports.
                 properties:
@@ -1156,6 +1131,7 @@ spec:
                 - fingerprint
                 - port
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
               transferResults:
                 description: >-
                   The results of those `lifecycle.transfers` in which the node has received
@@ -1175,19 +1151,8 @@ spec:
                       type: integer
                     problem:
                       description: The most serious problem. The agent's log has the details.
-                      enum:
-                      - NotOffered
-                      - BatchTooLarge
-                      - Unreachable
-                      - TimedOut
-                      - Interrupted
-                      - ConntrackUnavailable
-                      - ZoneMissing
-                      - TableFull
-                      - Conflict
-                      - UnsupportedProtocol
-                      - null
-                      maxLength: 256
+                      maxLength: 32
+                      pattern: ^[A-Za-z0-9]+$
                       type: string
                     transferred:
                       description: Number of the sender's open connections that this node has now.
@@ -1197,6 +1162,7 @@ spec:
                   - id
                   - transferred
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                 maxItems: 64
                 type: array
               unreachablePeers:
@@ -1219,6 +1185,7 @@ spec:
                   required:
                   - systemID
                   type: object
+                  x-kubernetes-preserve-unknown-fields: true
                 maxItems: 64
                 type: array
               usedNetworks:
@@ -1246,6 +1213,7 @@ spec:
                     maxLength: 256
                     type: string
                 type: object
+                x-kubernetes-preserve-unknown-fields: true
               workloadPorts:
                 description: |-
                   The first 64 ports of these virtual machines: interfaces with `external_ids:iface-id` and
@@ -1267,6 +1235,7 @@ spec:
                   node.
                 type: boolean
             type: object
+            x-kubernetes-preserve-unknown-fields: true
         required:
         - spec
         title: OVNChassisNode

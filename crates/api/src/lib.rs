@@ -38,6 +38,7 @@ pub use chassis::*;
 pub use external::central::*;
 pub use external::certificate_request::*;
 pub use node::announcement::*;
+pub use node::gateway_flag::*;
 pub use node::lifecycle::*;
 pub use node::placement::*;
 pub use node::probe::*;
@@ -94,6 +95,15 @@ pub fn crds() -> [CustomResourceDefinition; 2] {
             // The API server prunes explicit nulls from non-nullable fields, so CEL rules that use
             // `has()` need not handle them.
             visit_schemas(schema, &|schema| schema.nullable = None);
+            if is_written_by_agents {
+                for section in schema
+                    .properties
+                    .iter_mut()
+                    .flat_map(|all| all.values_mut())
+                {
+                    visit_schemas(section, &accept_other_releases);
+                }
+            }
 
             let Some(status) = schema
                 .properties
@@ -114,6 +124,20 @@ pub fn crds() -> [CustomResourceDefinition; 2] {
     crds
 }
 
+/// Makes the API server keep the fields and the enum values that only another release knows. The
+/// controller and the agents run different releases during an upgrade or a rollback.
+///
+/// An OVNChassis does without this, so that a user's misspelled field is an error.
+fn accept_other_releases(schema: &mut JSONSchemaProps) {
+    if schema.enum_.take().is_some() {
+        schema.pattern = Some("^[A-Za-z0-9]+$".to_owned());
+        schema.max_length = Some(32);
+    }
+    if schema.properties.is_some() {
+        schema.x_kubernetes_preserve_unknown_fields = Some(true);
+    }
+}
+
 /// The default `maxLength` of strings in the status of an OVNChassisNode.
 pub const MAX_STATUS_STRING_LENGTH: usize = 4096;
 /// The default `maxItems` of lists in the status of an OVNChassisNode.
@@ -124,7 +148,8 @@ pub const MAX_STATUS_NAME_LENGTH: usize = 256;
 const MAX_STATUS_CONDITIONS: i64 = 10;
 
 /// Limits the lists that an agent writes. With the default limits, it could fill its object up to
-/// the 1.5 MiB that etcd accepts, and no write of the controller would fit.
+/// the 1.5 MiB that etcd accepts, and no write of the controller would fit. The admission policy
+/// `ovn-chassis-agent-own-node` applies the same total to fields that the schema lacks.
 fn limit_agent_lists(status: &mut JSONSchemaProps) {
     let max_length = i64::try_from(MAX_STATUS_NAME_LENGTH).ok();
     for list in status
@@ -151,8 +176,7 @@ fn limit_agent_lists(status: &mut JSONSchemaProps) {
 
 /// Applies the default size limit to a string or list that has none.
 fn limit_size(schema: &mut JSONSchemaProps) {
-    let is_free_form_string = schema.type_.as_deref() == Some("string") && schema.enum_.is_none();
-    if is_free_form_string && schema.format.as_deref() != Some("date-time") {
+    if schema.type_.as_deref() == Some("string") && schema.format.as_deref() != Some("date-time") {
         schema
             .max_length
             .get_or_insert(i64::try_from(MAX_STATUS_STRING_LENGTH).unwrap_or(i64::MAX));
@@ -192,7 +216,8 @@ mod tests {
             limit.unwrap_or_else(|| panic!("no {name}: {schema}"))
         };
         match schema["type"].as_str().unwrap() {
-            "string" if !schema["enum"].is_array() => 6 * limit("maxLength") + 2,
+            "string" if schema["pattern"] == "^[A-Za-z0-9]+$" => limit("maxLength") + 2,
+            "string" => 6 * limit("maxLength") + 2,
             "array" => limit("maxItems") * (max_bytes(&schema["items"]) + 1),
             "object" => {
                 let fields = schema["properties"].as_object().unwrap().iter();

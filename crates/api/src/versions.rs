@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-/// The version of this program. A release build adds its commit: `0.1.0 (commit 1a2b…)`.
+/// The version of this program. A release build adds its commit: `0.2.0 (commit 1a2b…)`.
 pub static BUILD_VERSION: LazyLock<String> = LazyLock::new(|| {
     let version = env!("CARGO_PKG_VERSION");
     match option_env!("OVN_CHASSIS_COMMIT") {

@@ -511,7 +511,7 @@ pub fn awaited_uplinks(
     is_applied: bool,
 ) -> Option<String> {
     // Withdrawing the flag would make the CMS delete the node's gateway rows.
-    if node.spec.gateway_flag || node.has_gateway_flag() {
+    if node.spec.gateway_flag.is_set() || node.has_gateway_flag() {
         return None;
     }
 

@@ -251,7 +251,8 @@ impl Iteration<'_> {
         // The agent applies nothing without a system-id, so these fields wait for one.
         if let Ok(id) = &observed.identity {
             spec.system_id = Some(id.to_string());
-            spec.gateway_flag = phase::wants_gateway_flag(observed.phase, &observed.facts);
+            spec.gateway_flag
+                .set(phase::wants_gateway_flag(observed.phase, &observed.facts));
 
             if central.authority.is_some() {
                 spec.certificate.get_or_insert_default().authority = central.authority;
@@ -265,11 +266,11 @@ impl Iteration<'_> {
         }
 
         let mut spec = with_settings(&observed.chassis, spec);
-        let becomes_gateway = spec.gateway_flag && !observed.facts.needs_evacuation;
+        let becomes_gateway = spec.gateway_flag.is_set() && !observed.facts.needs_evacuation;
         if becomes_gateway
             && health::awaited_uplinks(chassis_node, &spec, observed.facts.is_applied).is_some()
         {
-            spec.gateway_flag = false;
+            spec.gateway_flag.set(false);
             spec = with_settings(&observed.chassis, spec);
         }
 

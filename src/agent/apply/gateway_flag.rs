@@ -1,8 +1,8 @@
 //! Plans the only setting of sidecar mode: `enable-chassis-as-gw` in `ovn-cms-options`. Pure.
 //!
-//! The flag is set while `spec.gatewayFlag` is true, and removed once a drain has moved the node's
-//! traffic. Otherwise it is left alone, because the CMS would reschedule the ports of a node that
-//! loses it.
+//! The flag is set while `spec.gatewayFlag` is true, and removed once that is false and a drain has
+//! moved the node's traffic. Otherwise it is left alone, because the CMS would reschedule the ports
+//! of a node that loses it.
 
 use ovn_chassis_api::reason::NodeReason;
 use ovn_chassis_api::{OVNChassisNode, Role};
@@ -41,10 +41,11 @@ pub fn plan_gateway_flag(snapshot: &Snapshot, history: &ApplyHistory) -> Plan {
 
 /// Returns whether the flag must be set, or `None` if it stays as it is.
 fn desired_flag(node: &OVNChassisNode) -> Option<bool> {
-    if node.spec.gateway_flag {
+    if node.spec.gateway_flag.is_set() {
         return Some(true);
     }
-    node.phase().forbids_gateway_flag().then_some(false)
+    let is_drained = node.spec.gateway_flag.is_cleared() && node.phase().forbids_gateway_flag();
+    is_drained.then_some(false)
 }
 
 /// The controller moves the ports of the chassis in the spec. If the node runs under another
@@ -158,14 +159,15 @@ mod tests {
     }
 
     #[rstest]
-    #[case::gateway(true, "Active", PLAIN, Some(FLAGGED))]
-    #[case::moving(true, "MovingTraffic", FLAGGED, None)]
-    #[case::cleared(false, "ClearingFlag", FLAGGED, Some(PLAIN))]
-    #[case::rewritten(false, "Evacuated", FLAGGED, Some(PLAIN))]
-    #[case::unlabeled_gateway(false, "Active", FLAGGED, None)]
-    #[case::compute(false, "Pending", PLAIN, None)]
+    #[case::gateway(Some(true), "Active", PLAIN, Some(FLAGGED))]
+    #[case::moving(Some(true), "MovingTraffic", FLAGGED, None)]
+    #[case::cleared(Some(false), "ClearingFlag", FLAGGED, Some(PLAIN))]
+    #[case::rewritten(Some(false), "Evacuated", FLAGGED, Some(PLAIN))]
+    #[case::unlabeled_gateway(Some(false), "Active", FLAGGED, None)]
+    #[case::not_told(None, "ClearingFlag", FLAGGED, None)]
+    #[case::compute(Some(false), "Pending", PLAIN, None)]
     fn writes_only_the_flag(
-        #[case] gateway: bool,
+        #[case] gateway: Option<bool>,
         #[case] phase: &str,
         #[case] options: &str,
         #[case] expected: Option<&str>,

@@ -4,14 +4,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ovn_chassis_api::GATEWAY_OPTION;
 use serde::{Deserialize, Serialize};
 
 use crate::agent::observe::database::LocalDatabase;
 
 /// The only key that is shared with other clients, token by token.
 pub const CMS_OPTIONS: &str = "ovn-cms-options";
-/// Marks the chassis as a candidate for gateway ports.
-const GATEWAY_TOKEN: &str = "enable-chassis-as-gw";
 /// Prefix of the colon-separated list of availability zones.
 const ZONES_PREFIX: &str = "availability-zones=";
 
@@ -60,7 +59,7 @@ impl Setting {
                 .trim()
                 .strip_prefix(ZONES_PREFIX)
                 .map(|zones| join_zones(zones.split(':'))),
-            Self::Gateway => (token.trim() == GATEWAY_TOKEN).then(String::new),
+            Self::Gateway => (token.trim() == GATEWAY_OPTION).then(String::new),
             Self::CmsOption(name) => (option_name(token) == name).then(|| token.trim().to_owned()),
             _ => None,
         }
@@ -87,7 +86,7 @@ impl Setting {
 
         let others = others.join(",");
         let prefix = match self {
-            Self::Gateway => GATEWAY_TOKEN,
+            Self::Gateway => GATEWAY_OPTION,
             Self::AvailabilityZones => ZONES_PREFIX,
             _ => "",
         };

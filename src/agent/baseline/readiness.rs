@@ -321,4 +321,17 @@ mod tests {
         let broken = changed(&[NO_UPLINK, NO_SESSION, UNBOUND]);
         assert_eq!(find_losses(&broken, &broken), [""; 0]);
     }
+
+    #[test]
+    fn reads_the_baseline_of_each_release() {
+        for stored in test_support::releases::stored(&format!("run/{BASELINE_FILE}")) {
+            let state_dir = StateDir::new(stored.path.parent().unwrap());
+            let pod = stored.sibling(READY_FILE).text().trim().parse().unwrap();
+            let readiness = Readiness::new(&state_dir, &pod, &Health::default());
+
+            assert!(readiness.is_ready());
+            let baseline = serde_json::json!(readiness.read_baseline());
+            stored.assert_whole("Run directory", &stored.json(), &baseline, &[]);
+        }
+    }
 }

@@ -24,7 +24,8 @@ pub struct Signals {
     pub is_controller_running: bool,
     /// `ovn-controller` is connected to the Southbound database.
     pub is_connected: bool,
-    /// The node is a candidate for gateway ports.
+    /// The node is a candidate for gateway ports. The alias is its name in format 1.
+    #[serde(alias = "hasGatewayFlag")]
     pub has_gateway_rows: bool,
     /// Whether a logical switch or router is local to the node. `None` if that is unknown.
     pub has_datapaths: Option<bool>,

@@ -161,14 +161,15 @@ fn observed_settings(database: &LocalDatabase, system_id_file: Option<&str>) -> 
     let cms_options = system_id
         .and_then(|id| database.external_id(&format!("{CMS_OPTIONS}-{id}")))
         .or(database.external_id(CMS_OPTIONS));
+    let has_flag =
+        cms_options.is_some_and(|options| Setting::Gateway.find_token(options).is_some());
 
     ObservedSettings {
         system_id: system_id
             .filter(|id| !id.is_empty())
             .or(system_id_file)
             .map(str::to_owned),
-        gateway_flag: cms_options
-            .is_some_and(|options| Setting::Gateway.find_token(options).is_some()),
+        gateway_flag: Some(has_flag),
         hostname: database.external_ids.get("hostname").cloned(),
         ovn_remote: database.external_ids.get("ovn-remote").cloned(),
         encap_type: database.external_ids.get("ovn-encap-type").cloned(),

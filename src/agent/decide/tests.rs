@@ -14,6 +14,7 @@ pub fn spec() -> OVNChassisNodeSpec {
     OVNChassisNodeSpec {
         node_name: "node-a".into(),
         system_id: Some("id-a".into()),
+        gateway_flag: false.into(),
         config_hash: "h1".into(),
         settings: SharedSettings {
             ovn_remote: Some("ssl:192.0.2.1:6642".into()),
@@ -213,7 +214,11 @@ fn each_failure_sets_one_condition() {
 fn reports_existing_system_id() {
     let mut case = Inputs::with_database(LocalDatabase::default());
     case.spec_mut().system_id = None;
-    assert_eq!(case.status().observed, Some(ObservedSettings::default()));
+    let nothing = ObservedSettings {
+        gateway_flag: Some(false),
+        ..ObservedSettings::default()
+    };
+    assert_eq!(case.status().observed, Some(nothing));
     for (in_database, id) in [(None, "from-file"), (Some("from-db"), "from-db")] {
         case.snapshot.system_id_file = Some("from-file".into());
         case.database_mut()
@@ -257,7 +262,7 @@ fn outage_keeps_last_status() {
 fn pending_change_is_not_applied() {
     let mut case = Inputs::applied();
     case.commit(&decide_sidecar(&case));
-    case.spec_mut().gateway_flag = true;
+    case.spec_mut().gateway_flag.set(true);
     case.spec_mut().config_hash = "h2".into();
     assert_eq!(case.writes(), vec!["ovn-cms-options".to_owned()]);
     assert!(!decide_sidecar(&case).is_repair);
@@ -270,11 +275,11 @@ fn pending_change_is_not_applied() {
 #[test]
 fn override_keeps_the_flag_from_taking_effect() {
     let mut case = Inputs::applied();
-    case.spec_mut().gateway_flag = true;
+    case.spec_mut().gateway_flag.set(true);
     case.set("ovn-cms-options", "enable-chassis-as-gw");
     case.set("ovn-cms-options-id-a", "rack=1");
     assert!(
-        !case.status().observed.unwrap().gateway_flag,
+        !case.status().observed.unwrap().has_gateway_flag(),
         "ovn-controller prefers the key of its chassis"
     );
     assert!(case.writes().is_empty());

@@ -437,7 +437,12 @@ fn dead_peer_changes_no_condition(#[case] sessions: &[(&str, usize)]) {
 #[case::compute_node(false, &[])]
 fn gateway_lists_unreachable_peers(#[case] is_gateway: bool, #[case] expected: &[&str]) {
     let mut node = Node::gateway(vec![]);
-    node.inputs.snapshot.chassis_node.spec.gateway_flag = is_gateway;
+    node.inputs
+        .snapshot
+        .chassis_node
+        .spec
+        .gateway_flag
+        .set(is_gateway);
     node.set_sessions(&[("up", 1), ("down", 1), ("init", 1), ("unknown", 1)]);
     assert!(node.unreachable_peers(GRACE_PERIOD / 2).is_empty());
     assert_eq!(node.unreachable_peers(GRACE_PERIOD / 2), expected);
@@ -454,7 +459,12 @@ fn gateway_lists_unreachable_peers(#[case] is_gateway: bool, #[case] expected: &
 #[test]
 fn dead_peers_hide_no_new_failure() {
     let mut node = Node::gateway(vec![]);
-    node.inputs.snapshot.chassis_node.spec.gateway_flag = true;
+    node.inputs
+        .snapshot
+        .chassis_node
+        .spec
+        .gateway_flag
+        .set(true);
     node.set_sessions(&[("down", 99), ("up", 2)]);
     node.run(GRACE_PERIOD);
 

@@ -27,7 +27,7 @@ use self::decide::State;
 use self::inspect::inspect_installation;
 use self::installation::Installation;
 use self::settings::record::Record;
-use self::state_file::{read_state_file, write_state_file};
+use self::state_file::{RECORD_FILE, REVISION_FILE, read_state_file, write_state_file};
 use self::uplinks::{UplinkMonitor, set_up_new_ports};
 use self::verification::store::VerifierStore;
 use self::verification::verifier::{UPDATE_INTERVAL, Verifier};
@@ -82,9 +82,8 @@ impl Configurator for ManagedNode {
         probes: watch::Receiver<Probes>,
     ) -> (Self, impl Future<Output = Infallible>) {
         let directory = args.db_dir.as_ref().unwrap_or(&args.run_dir);
-        let record_file = directory.join("ovn-chassis.json");
-        let (verifier_store, verifier) =
-            VerifierStore::load(directory.join("ovn-chassis-revision.json"));
+        let record_file = directory.join(RECORD_FILE);
+        let (verifier_store, verifier) = VerifierStore::load(directory.join(REVISION_FILE));
         let (publish_installation, installation) = watch::channel(None);
         let (publish_cluster_id, cluster_id) = watch::channel(None);
         let state_dir = node.state_dir.clone();

@@ -7,6 +7,8 @@ use std::path::Path;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+pub const RECORD_FILE: &str = "ovn-chassis.json";
+pub const REVISION_FILE: &str = "ovn-chassis-revision.json";
 /// Larger than three copies of the largest object that the API server accepts.
 const MAX_FILE_BYTES: u64 = 8 << 20;
 

@@ -23,7 +23,7 @@ use crate::hook::child::exit_code;
 use crate::host::daemon::Daemon;
 use crate::host::warm_restart::uptime;
 use crate::operator::foreign::remove_stale_files;
-use crate::ovs::datapath::{is_configured, uses_kernel_datapath};
+use crate::ovs::datapath::{is_configured, migrate_wait_before_clear, uses_kernel_datapath};
 use crate::ovs::run::run as run_tool;
 use crate::ovs::rundir::RunDirs;
 
@@ -195,6 +195,13 @@ async fn prepare(pod: &Pod, args: &StartArgs) -> anyhow::Result<()> {
     let daemon = args.daemon;
     for path in remove_stale_files(daemon, &pod.node.dirs)? {
         tracing::info!("{daemon}: removed stale file {}", path.display());
+    }
+
+    // Some versions of a running `ovn-controller` would also wait before they fill a new switch.
+    if daemon != Daemon::OvsdbServer
+        && let Err(error) = migrate_wait_before_clear(&pod.node.dirs).await
+    {
+        tracing::warn!("ovn-controller may install its flows at the wrong time: {error}");
     }
 
     match daemon {

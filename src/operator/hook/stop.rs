@@ -13,6 +13,7 @@ use crate::hook::exit::{
 use crate::host::daemon::Daemon;
 use crate::host::state_dir::{LockError, poll};
 use crate::ovs::appctl;
+use crate::ovs::datapath::remove_wait_before_clear;
 
 /// An accepted `exit` is repeated, because a daemon that was still starting may have missed it.
 const EXIT_RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -44,6 +45,10 @@ pub(super) async fn stop_daemon(
                 return Ok(());
             }
             if !pod.node.state_dir.is_daemon_locked(daemon)? {
+                if daemon == Daemon::OvnController {
+                    // The next pod may be of another release, and take the value for the user's.
+                    let _ = remove_wait_before_clear(&pod.node.dirs).await;
+                }
                 return finish_stop(pod, daemon, started_at);
             }
 

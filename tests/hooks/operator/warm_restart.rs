@@ -91,3 +91,29 @@ fn userspace_datapath_needs_no_kernel_module() {
     let log = switch.log();
     assert!(!log.contains("kernel module openvswitch"), "{log}");
 }
+
+#[test]
+fn wait_before_clear_does_not_pass_between_releases() {
+    let key = "external_ids:ovn-ofctrl-wait-before-clear";
+    let node = Node::new();
+    let set_format_1 = || node.vsctl(&format!("--no-wait set open_vswitch . {key}=8000"));
+    let pod = node.pod("pod-a");
+    let mut containers = pod.start_ovs();
+    set_format_1();
+    pod.pre_stop(VSWITCHD).assert(0, "stopped after");
+    assert_eq!(containers[1].terminate(), 0);
+
+    let _switch = pod.start(VSWITCHD);
+    pod.wait_until_ready(VSWITCHD);
+    assert_eq!(node.setting(key), "");
+
+    fill_bridge(&node);
+    set_format_1();
+    let _controller = pod.start(CONTROLLER);
+    wait_until("ovn-controller runs", || node.pid(CONTROLLER).is_some());
+    assert_eq!(node.setting(key), "\"300001\"");
+
+    pod.pre_stop_with_timeout(CONTROLLER, 4)
+        .assert(0, "stopped after");
+    assert_eq!(node.setting(key), "");
+}

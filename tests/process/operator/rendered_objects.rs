@@ -30,7 +30,7 @@ fn render_chassis_node(chassis: &OVNChassis, name: &NodeName) -> OVNChassisNode 
         node_ip: Some("192.0.2.11".to_owned()),
         overwrite_settings: true,
         system_id: Some("id-1".to_owned()),
-        gateway_flag: true,
+        gateway_flag: true.into(),
         ..chassis_node.spec
     };
     chassis_node.spec = node::with_settings(chassis, spec);

@@ -1,6 +1,7 @@
 //! The `OVNChassisNode` resource, the only channel between the controller and a node's agent.
 
 pub mod announcement;
+pub mod gateway_flag;
 pub mod lifecycle;
 pub mod placement;
 pub mod probe;
@@ -20,6 +21,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 
+use self::gateway_flag::{GATEWAY_OPTION, GatewayFlag};
 use self::lifecycle::Lifecycle;
 use self::placement::ParkingCause;
 use self::probe::{ProbeFailure, ProbeState, ProbeStatus};
@@ -141,9 +143,8 @@ pub struct OVNChassisNodeSpec {
     /// When the node last gave up the gateway role, or left with workloads. Unset once it regains a
     /// role.
     pub removal_time: Option<Time>,
-    /// Whether to set `enable-chassis-as-gw`.
-    #[serde(default)]
-    pub gateway_flag: bool,
+    #[serde(flatten)]
+    pub gateway_flag: GatewayFlag,
     /// The Node's `status.nodeInfo.systemUUID`. Identifies a machine that rejoins under another
     /// name.
     pub machine: Option<String>,
@@ -212,6 +213,7 @@ impl OVNChassisNodeSpec {
             blocked_removal: None,
             in_mass_removal: false,
             removal_time: None,
+            gateway_flag: self.gateway_flag.as_first_stored(),
             machine: None,
             node_ip: self
                 .node_ip
@@ -279,12 +281,13 @@ impl OVNChassisNode {
     /// that role, as the host of an external port may.
     pub fn may_host_ports(&self) -> bool {
         let has_rows = self.lifecycle().placement.has_gateway_rows;
-        self.spec.gateway_flag || (has_rows && !self.phase().forbids_gateway_flag())
+        self.spec.gateway_flag.is_set() || (has_rows && !self.phase().forbids_gateway_flag())
     }
 
     /// Whether its gateway rows, if it has any, stay. Otherwise a drain removes them.
     pub fn keeps_rows(&self) -> bool {
-        let is_or_was_gateway = self.spec.gateway_flag || self.phase().forbids_gateway_flag();
+        let is_or_was_gateway =
+            self.spec.gateway_flag.is_set() || self.phase().forbids_gateway_flag();
         self.spec.role.keeps_rows(is_or_was_gateway)
     }
 
@@ -335,7 +338,7 @@ impl OVNChassisNode {
     /// Whether the agent found `enable-chassis-as-gw` on the node.
     pub fn has_gateway_flag(&self) -> bool {
         self.observed()
-            .is_some_and(|observed| observed.gateway_flag)
+            .is_some_and(ObservedSettings::has_gateway_flag)
     }
 
     /// Whether the agent has applied settings with the current hash.
@@ -635,9 +638,9 @@ pub struct ObservedSettings {
     /// The value of `system-id`, if any.
     #[serde(rename = "systemID")]
     pub system_id: Option<String>,
-    /// Whether `ovn-cms-options` contains `enable-chassis-as-gw`.
-    #[serde(default, skip_serializing_if = "is_false")]
-    pub gateway_flag: bool,
+    /// Whether the options that `ovn-controller` uses contain `enable-chassis-as-gw`. If this is
+    /// unset, `cmsOptions` decides.
+    pub gateway_flag: Option<bool>,
     /// The value of `hostname`.
     pub hostname: Option<String>,
     /// The value of `ovn-remote`.
@@ -651,6 +654,16 @@ pub struct ObservedSettings {
     pub bridge_mappings: Option<String>,
     /// The full value of `ovn-cms-options`.
     pub cms_options: Option<String>,
+}
+
+impl ObservedSettings {
+    /// Whether the node has `enable-chassis-as-gw`.
+    pub fn has_gateway_flag(&self) -> bool {
+        self.gateway_flag.unwrap_or_else(|| {
+            let mut options = self.cms_options.iter().flat_map(|all| all.split(','));
+            options.any(|option| option.trim() == GATEWAY_OPTION)
+        })
+    }
 }
 
 /// Versions of the software on the node.

@@ -33,6 +33,7 @@ pub enum ProbeState {
     Answered,
     Unanswered,
     #[default]
+    #[serde(other)]
     Unknown,
 }
 

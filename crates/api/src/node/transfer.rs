@@ -106,6 +106,8 @@ pub enum TransferProblem {
     TableFull,
     Conflict,
     UnsupportedProtocol,
+    #[serde(other)]
+    Unknown,
 }
 
 impl TransferProblem {
@@ -131,6 +133,7 @@ impl TransferProblem {
             Self::TableFull => "raise net.netfilter.nf_conntrack_max on the new gateway",
             Self::Conflict => "the new gateway had translated their ports differently already",
             Self::UnsupportedProtocol => "only TCP, UDP and ICMP echo are transferred",
+            Self::Unknown => "the agent is of a later release, and its log has the cause",
         }
     }
 }

@@ -115,8 +115,8 @@ async fn patch_spec(ctx: &Context, node: &OVNChassisNode, patch: Value) -> Resul
 
 /// Creates the OVNChassisNode of a node.
 ///
-/// If an earlier one was deleted by hand, the node starts with its previous role and system-id.
-/// Only [`crate::lifecycle::roles`] removes a role.
+/// If an earlier one was deleted by hand, the node starts with its previous role, system-id and
+/// gateway flag. Only [`crate::lifecycle::roles`] removes a role.
 async fn create_chassis_node(
     ctx: &Context,
     chassis: &OVNChassis,
@@ -135,6 +135,8 @@ async fn create_chassis_node(
     let mut desired = chassis_node(chassis, &NodeName::new(name), role, system_uuid(node));
     let annotated_id = node.annotations().get(SYSTEM_ID_ANNOTATION);
     desired.spec.system_id = previous.system_id.filter(|id| annotated_id == Some(id));
+    let has_flag = previous.serves_as_gateway && desired.spec.system_id.is_some();
+    desired.spec.gateway_flag.set(has_flag);
     fields.copy_to(&mut desired.spec);
     desired.spec = with_settings(chassis, desired.spec);
 

@@ -225,7 +225,7 @@ fn first_announcement_needs_declared_uplinks(
     let mut node = node(&[condition], failed);
     assert_eq!(awaited_uplinks(&node, &node.spec, false), None);
 
-    node.spec.gateway_flag = false;
+    node.spec.gateway_flag.set(false);
     assert_eq!(awaited_uplinks(&node, &node.spec, true).is_some(), expected);
     assert!(awaited_uplinks(&node, &node.spec, false).is_some());
 

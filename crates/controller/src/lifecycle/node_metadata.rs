@@ -63,3 +63,21 @@ pub fn plan_release(chassis_node: &OVNChassisNode, node: &Node) -> Option<Value>
         })
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keeps_the_metadata_of_each_release() {
+        for stored in test_support::releases::stored("node.json") {
+            let chassis = serde_json::from_value(stored.sibling("ovnchassis.json").json()).unwrap();
+            let parked = serde_json::from_value(stored.sibling("parked-node.json").json()).unwrap();
+            let node = serde_json::from_value(stored.json()).unwrap();
+
+            let patch = plan(&chassis, &parked, &node);
+            let may_change = stored.release.has_older_format("Node annotations");
+            assert!(patch.is_none() || may_change, "{patch:?}");
+        }
+    }
+}

@@ -61,13 +61,15 @@ pub async fn delete_chassis_node(ctx: &Context, chassis_node: &OVNChassisNode) -
 /// release. The reconcilers then derive its value again. Returns whether there was such a field.
 pub async fn reset_unreadable_field(ctx: &Context, chassis_node: &OVNChassisNode) -> Result<bool> {
     for path in unreadable_fields(chassis_node).paths() {
-        let patch = match path.split_once('.') {
+        let patch = match path.rsplit_once('.') {
             // Only the chassis reconciler removes a role.
-            Some(("spec", "role")) if chassis_node.spec.gateway_flag => {
+            Some(("spec", "role")) if chassis_node.spec.gateway_flag.is_set() => {
                 json!({ "spec": { "role": Role::Gateway } })
             }
             Some(("spec", name)) => json!({ "spec": { name: json!(chassis_node.spec).get(name) } }),
-            Some(("status", "lifecycle")) => json!({ "status": { "lifecycle": null } }),
+            Some(("status.lifecycle", name)) => {
+                json!({ "status": { "lifecycle": { name: null } } })
+            }
             _ => continue,
         };
         ctx.api

@@ -227,11 +227,12 @@ impl ObservedNode {
             && chassis_node.has_gateway_flag()
             && self.facts.gateway_rows == GatewayRows::Present;
         let is_reported_gateway = entry.is_some_and(|entry| entry.serves_as_gateway);
+        let has_flag = spec.gateway_flag.get();
+        let has_flag = has_flag.unwrap_or_else(|| chassis_node.has_gateway_flag());
 
         let facts = &mut self.facts;
         facts.role = spec.role;
-        facts.needs_evacuation =
-            spec.gateway_flag || (leaves && is_adopted_gateway) || is_reported_gateway;
+        facts.needs_evacuation = has_flag || (leaves && is_adopted_gateway) || is_reported_gateway;
         facts.is_applied =
             is_applied(chassis_node) || (is_clearing_flag && has_cleared_flag(chassis_node));
         facts.is_status_current = is_record_current(chassis_node, entry);
@@ -317,9 +318,9 @@ fn has_cleared_flag(chassis_node: &OVNChassisNode) -> bool {
         .is_some_and(|applied| applied.observed_generation == chassis_node.metadata.generation);
     let is_cleared = chassis_node
         .observed()
-        .is_some_and(|observed| !observed.gateway_flag);
+        .is_some_and(|observed| !observed.has_gateway_flag());
 
-    is_current && !chassis_node.spec.gateway_flag && is_cleared
+    is_current && chassis_node.spec.gateway_flag.is_cleared() && is_cleared
 }
 
 /// Returns the Jobs of this controller that have the node's Job names.

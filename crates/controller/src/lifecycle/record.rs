@@ -35,9 +35,10 @@ pub fn render_record(node: &OVNChassisNode, stored: Option<&NodeRecord>) -> Opti
 
     // A node that only hosts external ports also passes through `MovingTraffic`. It must not be
     // recorded as a gateway because of that.
-    let is_giving_up_ports =
-        phase.is_giving_up_ports() && (node.spec.gateway_flag || phase != NodePhase::MovingTraffic);
-    let is_gateway = (node.spec.gateway_flag && node.has_gateway_flag()) || is_giving_up_ports;
+    let is_giving_up_ports = phase.is_giving_up_ports()
+        && (node.spec.gateway_flag.is_set() || phase != NodePhase::MovingTraffic);
+    let is_gateway =
+        (node.spec.gateway_flag.is_set() && node.has_gateway_flag()) || is_giving_up_ports;
     let was_gateway = stored.is_some_and(|record| record.serves_as_gateway);
     let gateway_evacuated = node.lifecycle().gateway_evacuated;
     let status = node.status.as_ref();

@@ -47,7 +47,7 @@ impl Request {
         let is_in_transition =
             !is_parked_or_gone && (placement.parking.is_some() || !phase.is_steady());
         let is_blocked = placement.port_move == Some(MoveState::Blocked);
-        let is_losing_gateway_role = spec.gateway_flag && spec.role < Role::Gateway;
+        let is_losing_gateway_role = spec.gateway_flag.is_set() && spec.role < Role::Gateway;
 
         Self {
             id,

@@ -244,7 +244,7 @@ impl Leader {
         let northbound = &world.databases.northbound.index;
         let mut facts = Facts {
             role: chassis_node.spec.role,
-            needs_evacuation: chassis_node.spec.gateway_flag,
+            needs_evacuation: chassis_node.spec.gateway_flag.is_set(),
             is_applied: world.machines[index].can_report(),
             is_status_current: true,
             is_confirmed: state.is_confirmed,
@@ -261,9 +261,12 @@ impl Leader {
         let wants_flag = phase::wants_gateway_flag(phase, &facts);
         // The status of the OVNChassis keeps a node a gateway until it is evacuated.
         facts.needs_evacuation |= phase.is_giving_up_ports() && !chassis_node.keeps_rows();
-        if wants_flag != chassis_node.spec.gateway_flag {
+        if wants_flag != chassis_node.spec.gateway_flag.is_set() {
             let machine = &mut world.machines[index];
-            Arc::make_mut(&mut machine.chassis_node).spec.gateway_flag = wants_flag;
+            Arc::make_mut(&mut machine.chassis_node)
+                .spec
+                .gateway_flag
+                .set(wants_flag);
             world.has_changed = true;
             return Ok(());
         }

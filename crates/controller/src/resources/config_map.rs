@@ -104,7 +104,7 @@ fn node_entry(node: &OVNChassisNodeSpec) -> String {
     format!(
         "SYSTEM_ID={}\nGATEWAY={}\nBRIDGE_MAPPINGS={}\nENCAP_TYPE={}\n{}",
         node.system_id.as_deref().unwrap_or_default(),
-        node.gateway_flag,
+        node.gateway_flag.is_set(),
         mappings.join(","),
         node.settings.encap_type,
         if node.role == Role::None {
@@ -186,5 +186,17 @@ mod tests {
         assert!(is_adoptable(&OVNChassis::default(), &existing));
         assert!(!is_adoptable(&sidecar, &existing));
         assert!(is_adoptable(&sidecar, &ConfigMap::default()));
+    }
+
+    #[test]
+    fn keeps_the_entries_of_each_release() {
+        for stored in test_support::releases::stored("configmap.json") {
+            let spec = stored.sibling("parked-node.json").json()["spec"].take();
+            let entry = node_entry(&serde_json::from_value(spec).unwrap());
+
+            let lines = |entry: &str| json!(Vec::from_iter(entry.lines()));
+            let written = lines(stored.json()["data"]["node-a"].as_str().unwrap());
+            stored.assert_whole("ConfigMap", &written, &lines(&entry), &[]);
+        }
     }
 }

@@ -74,6 +74,7 @@ pub fn chassis_node(
         chassis_name: chassis.name_any(),
         node_name: node.to_string(),
         role,
+        gateway_flag: false.into(),
         machine,
         settings: shared_settings(chassis),
         ..OVNChassisNodeSpec::default()

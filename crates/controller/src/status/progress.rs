@@ -128,7 +128,7 @@ fn is_pending(facts: &ChassisFacts<'_>, node: &OVNChassisNode) -> bool {
 
     let is_new = node.phase() == NodePhase::Pending || !health.has_run;
     let are_daemons_ready = [health.ovs, health.controller] == [DaemonState::Ready; 2];
-    let has_selected_role = node.spec.gateway_flag == (node.spec.role == Role::Gateway)
+    let has_selected_role = node.spec.gateway_flag.is_set() == (node.spec.role == Role::Gateway)
         && node.spec.blocked_removal.is_none();
     let is_up_to_date = are_daemons_ready && node.has_current_settings() && has_selected_role;
     is_new || (is_running && !is_up_to_date)

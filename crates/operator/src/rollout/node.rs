@@ -167,7 +167,7 @@ impl RolloutNode {
     /// Whether it is giving up a role, which must not wait for a rollout.
     pub fn is_draining(&self) -> bool {
         let spec = self.spec();
-        spec.role == Role::None || (spec.gateway_flag && spec.role < Role::Gateway)
+        spec.role == Role::None || (spec.gateway_flag.is_set() && spec.role < Role::Gateway)
     }
 
     /// Whether the node is unable to apply this kind of change. New pods need only the kubelet, and

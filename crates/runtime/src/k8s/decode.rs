@@ -2,9 +2,9 @@
 //!
 //! The API server accepts more than our types can hold: the last days of the year 9999, JSON that
 //! is nested thousands of levels deep, the enum values of a later release. The unit of failure is a
-//! *field*: a member of `metadata`, `spec` or `status`, or any other member of the object. An
-//! unreadable field gets its default value and is named by [`unreadable_fields`]. The object keeps
-//! all other fields, so it never looks deleted.
+//! *field*: a member of one of the [`SECTIONS`], or any other member of the object. An unreadable
+//! field gets its default value and is named by [`unreadable_fields`]. The object keeps all other
+//! fields, so it never looks deleted.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -16,6 +16,9 @@ use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
+/// The objects whose members are decoded one by one. An agent needs most of `status.lifecycle`, even
+/// if a later controller has written a value there that it does not know.
+const SECTIONS: [&str; 4] = ["metadata", "spec", "status", "status.lifecycle"];
 /// Holds the result of [`unreadable_fields`] as JSON, so that it stays with the version of the
 /// object that it describes. It exists only in memory: a stored value is discarded.
 const UNREADABLE_ANNOTATION: &str = "ovn.openstack.c5c3.io/unreadable";
@@ -165,7 +168,7 @@ pub fn unreadable_fields(object: &impl ResourceExt) -> UnreadableFields {
 
 fn decode<K: Decodable>(json: &RawValue) -> serde_json::Result<K> {
     let mut unreadable = UnreadableFields::default();
-    let fields = select(&K::kind(&()), split(json)?, &mut unreadable);
+    let fields = select(&K::kind(&()), split(None, json)?, &mut unreadable);
     let mut object: K = match join(&fields) {
         Ok(object) => object,
         Err(_) => decode_readable(&fields, &mut unreadable)?,
@@ -207,7 +210,7 @@ fn decode_readable<K: Decodable>(
     unreadable: &mut UnreadableFields,
 ) -> serde_json::Result<K> {
     let default_json = to_raw_value(&K::default())?;
-    let defaults = split(&default_json)?;
+    let defaults = split(None, &default_json)?;
 
     let mut readable = Vec::new();
     for field in fields {
@@ -228,7 +231,7 @@ fn decode_readable<K: Decodable>(
 
 /// A field that has not been decoded yet.
 struct Field<'a> {
-    /// `metadata`, `spec` or `status`. `None` for any other member of the object.
+    /// One of the [`SECTIONS`]. `None` for any other member of the object.
     section: Option<&'static str>,
     name: String,
     value: &'a RawValue,
@@ -248,55 +251,55 @@ impl Field<'_> {
     }
 }
 
-/// Splits an object into its fields. Their values are only scanned, which has no depth limit.
-fn split(object: &RawValue) -> serde_json::Result<Vec<Field<'_>>> {
-    type Members<'a> = BTreeMap<String, &'a RawValue>;
-
-    let mut others: Members = serde_json::from_str(object.get())?;
-    let mut sections = Vec::new();
-    for section in ["metadata", "spec", "status"] {
-        let json = others.remove(section).map_or("{}", RawValue::get);
-        let members: Members = serde_json::from_str(json).unwrap_or_default();
-        sections.push((Some(section), members));
-    }
-    sections.push((None, others));
+/// Splits an object or a section into its fields. Their values are only scanned, which has no depth
+/// limit.
+fn split<'a>(
+    section: Option<&'static str>,
+    object: &'a RawValue,
+) -> serde_json::Result<Vec<Field<'a>>> {
+    let members: BTreeMap<String, &RawValue> = serde_json::from_str(object.get())?;
 
     let mut fields = Vec::new();
-    for (section, members) in sections {
-        fields.extend(members.into_iter().map(|(name, value)| Field {
+    for (name, value) in members {
+        let field = Field {
             section,
             name,
             value,
-        }));
+        };
+        let path = field.path();
+        match SECTIONS.into_iter().find(|inner| *inner == path) {
+            Some(inner) => fields.extend(split(Some(inner), value).unwrap_or_default()),
+            None => fields.push(field),
+        }
     }
     Ok(fields)
+}
+
+/// The members of an object or a section.
+#[derive(Default, Serialize)]
+struct Members<'a> {
+    #[serde(flatten)]
+    sections: BTreeMap<&'a str, Members<'a>>,
+    #[serde(flatten)]
+    fields: BTreeMap<&'a str, &'a RawValue>,
 }
 
 /// Decodes the object that consists of `fields`. Of two with the same path, the later one counts.
 fn join<'a, K: DeserializeOwned>(
     fields: impl IntoIterator<Item = &'a Field<'a>>,
 ) -> serde_json::Result<K> {
-    type Members<'a> = BTreeMap<&'a str, &'a RawValue>;
-
-    #[derive(Serialize)]
-    struct Object<'a> {
-        #[serde(flatten)]
-        sections: BTreeMap<&'a str, Members<'a>>,
-        #[serde(flatten)]
-        others: Members<'a>,
-    }
-
     // A custom resource requires these two, even if they are empty.
-    let mut object = Object {
-        sections: BTreeMap::from(["metadata", "spec"].map(|name| (name, Members::new()))),
-        others: Members::new(),
+    let required = ["metadata", "spec"].map(|name| (name, Members::default()));
+    let mut object = Members {
+        sections: required.into(),
+        ..Members::default()
     };
     for field in fields {
-        let members = match field.section {
-            Some(section) => object.sections.entry(section).or_default(),
-            None => &mut object.others,
-        };
-        members.insert(&field.name, field.value);
+        let names = field.section.into_iter().flat_map(|path| path.split('.'));
+        let section = names.fold(&mut object, |parent, name| {
+            parent.sections.entry(name).or_default()
+        });
+        section.fields.insert(&field.name, field.value);
     }
     serde_json::from_str(&serde_json::to_string(&object)?)
 }

@@ -157,7 +157,7 @@ fn override_blocks_applied() {
     let mut case = Case::applied();
     case.set("ovn-cms-options-id-a", "enable-chassis-as-gw");
     assert!(
-        case.status().observed.unwrap().gateway_flag,
+        case.status().observed.unwrap().has_gateway_flag(),
         "a drain waits until it is gone"
     );
     assert!(case.writes().is_empty());
@@ -230,7 +230,7 @@ fn unresolved_remote_is_no_difference() {
 fn keeps_remote_without_central() {
     let mut case = Case::applied();
     case.spec_mut().settings.ovn_remote = None;
-    case.spec_mut().gateway_flag = true;
+    case.spec_mut().gateway_flag.set(true);
     assert_eq!(case.writes(), ["ovn-cms-options"]);
     case.set("ovn-cms-options", "enable-chassis-as-gw");
     case.assert_condition("Applied", "False/WaitingForCentral", "");

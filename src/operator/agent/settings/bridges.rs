@@ -75,7 +75,7 @@ mod tests {
 
     fn spec() -> OVNChassisNodeSpec {
         OVNChassisNodeSpec {
-            gateway_flag: true,
+            gateway_flag: true.into(),
             settings: SharedSettings {
                 bridge_mappings: vec![BridgeMapping {
                     interface: None,
@@ -130,7 +130,7 @@ mod tests {
         );
 
         database.external_ids.remove("ovn-bridge-mappings");
-        spec.gateway_flag = false;
+        spec.gateway_flag.set(false);
         let expect = pairs(&[("ovn-cms-options", "b=2,enable-chassis-as-gw,a=1")]);
         let external_ids = [("ovn-cms-options".into(), Some("b=2,a=1".into()))].into();
         assert_eq!(
@@ -177,7 +177,7 @@ mod tests {
         assert_eq!(find_overrides(&extra, &database).len(), 1);
 
         let not_gateway = desired(&OVNChassisNodeSpec {
-            gateway_flag: false,
+            gateway_flag: false.into(),
             ..spec()
         });
         assert_eq!(
@@ -236,7 +236,7 @@ mod tests {
                 database.external_ids.insert(CMS_OPTIONS.to_owned(), tokens.join(","));
             }
 
-            let change = plan(&OVNChassisNodeSpec { gateway_flag: gateway, ..spec() }, &database);
+            let change = plan(&OVNChassisNodeSpec { gateway_flag: gateway.into(), ..spec() }, &database);
 
             let allowed = [&MANAGED_KEYS[..], &[CMS_OPTIONS, "bridge br-ex"]].concat();
             for name in change.names() {

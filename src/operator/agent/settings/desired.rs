@@ -149,7 +149,9 @@ pub fn desired_settings(
         .into_iter()
         .map(|(key, value)| (Setting::ExternalId(key.to_owned()), value))
         .collect();
-    desired.insert(Setting::Gateway, spec.gateway_flag.then(String::new));
+    if let Some(has_flag) = spec.gateway_flag.get() {
+        desired.insert(Setting::Gateway, has_flag.then(String::new));
+    }
     Ok(desired)
 }
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use ovn_chassis_api::OVNChassisNodeSpec;
 use ovn_chassis_api::hash::sha256_hex;
+use ovn_chassis_api::{OVNChassisNodeSpec, Role};
 
 use crate::agent::apply::setting::{Setting, join_zones, option_name};
 
@@ -45,7 +45,11 @@ pub fn extra_settings(spec: &OVNChassisNodeSpec) -> BTreeMap<Setting, String> {
         settings.insert(Setting::AvailabilityZones, zones);
     }
     let gateway_options = spec.settings.gateway_cms_options.iter();
-    let gateway_options = gateway_options.filter(|_| spec.gateway_flag);
+    let is_gateway = spec
+        .gateway_flag
+        .get()
+        .unwrap_or(spec.role == Role::Gateway);
+    let gateway_options = gateway_options.filter(|_| is_gateway);
     for token in spec.settings.cms_options.iter().chain(gateway_options) {
         let name = option_name(token).to_owned();
         settings.insert(Setting::CmsOption(name), token.clone());

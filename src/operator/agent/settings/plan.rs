@@ -106,7 +106,7 @@ pub fn plan_settings(inputs: &SettingsInputs<'_>) -> SettingsPlan {
     let is_managed = previous.is_some_and(|record| record.manages(database));
     let mut record = plan_record(inputs, previous, database);
     let loses_gateway_flag = Setting::Gateway.find(database).is_some()
-        && !spec.gateway_flag
+        && spec.gateway_flag.is_cleared()
         && !record.keeps_gateway_flag;
     let is_draining = is_leaving || loses_gateway_flag;
 

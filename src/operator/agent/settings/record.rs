@@ -71,7 +71,7 @@ impl Record {
         let mut next = previous.cloned().unwrap_or_default();
         next.owned = find_owned_settings(managing, database, spec);
 
-        if spec.gateway_flag || spec.role == Role::None {
+        if spec.gateway_flag.is_set() || spec.role == Role::None {
             next.keeps_gateway_flag = false;
         } else if managing.is_none() && Setting::Gateway.find(database).is_some() {
             next.keeps_gateway_flag = true;
@@ -215,6 +215,7 @@ mod tests {
     use super::*;
     use crate::agent::decide::tests;
     use crate::operator::agent::decide::tests::desired;
+    use crate::operator::agent::state_file::RECORD_FILE;
 
     fn spec() -> OVNChassisNodeSpec {
         OVNChassisNodeSpec {
@@ -299,7 +300,7 @@ mod tests {
         assert!(first.keeps_gateway_flag);
         assert!(Record::next(Some(&first), &flagged, &spec()).keeps_gateway_flag);
         let gateway = OVNChassisNodeSpec {
-            gateway_flag: true,
+            gateway_flag: true.into(),
             ..spec()
         };
         for changed in [
@@ -331,7 +332,7 @@ mod tests {
         let one = database("1", &[("ovn-cms-options", "enable-chassis-as-gw")]);
         let two = database("2", &[]);
         let gateway = OVNChassisNodeSpec {
-            gateway_flag: true,
+            gateway_flag: true.into(),
             ..spec()
         };
         let record = Record::next(None, &one, &gateway);
@@ -343,5 +344,14 @@ mod tests {
         assert!(!record.keeps_gateway_flag, "the agent set this flag");
         assert_eq!(record.database.as_str(), "1");
         assert_eq!(record.previous_databases, vec!["2".to_owned()]);
+    }
+
+    #[test]
+    fn reads_the_record_of_each_release() {
+        for stored in test_support::releases::stored(&format!("database/{RECORD_FILE}")) {
+            let record: Record = serde_json::from_value(stored.json()).unwrap();
+            let reread = serde_json::json!(record);
+            stored.assert_whole("Settings record", &stored.json(), &reread, &[]);
+        }
     }
 }

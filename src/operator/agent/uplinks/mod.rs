@@ -18,6 +18,8 @@ use crate::agent::observe::snapshot::Snapshot;
 use crate::host::warm_restart::read_boot_id;
 use crate::ovs::vsctl::UplinkChange;
 
+/// State file with [`Activated`].
+const ACTIVATED_FILE: &str = "uplinks.json";
 /// The delay between an event and reading the devices. It coalesces events, and lets the host
 /// rename and configure a new device first.
 const EVENT_DELAY: Duration = Duration::from_millis(500);
@@ -53,7 +55,7 @@ pub struct UplinkMonitor {
 impl UplinkMonitor {
     /// Creates a monitor, and loads from `run_dir` which uplinks have been up since the boot.
     pub fn new(run_dir: &Path) -> Self {
-        let activated_file = run_dir.join("uplinks.json");
+        let activated_file = run_dir.join(ACTIVATED_FILE);
         Self {
             subscription: None,
             names: BTreeSet::new(),
@@ -197,4 +199,18 @@ fn read_activated(path: &Path) -> Activated {
 
 fn write_activated(path: &Path, activated: &Activated) -> std::io::Result<()> {
     std::fs::write(path, serde_json::to_vec(activated)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_the_file_of_each_release() {
+        for stored in test_support::releases::stored(&format!("run/{ACTIVATED_FILE}")) {
+            let activated: Activated = serde_json::from_value(stored.json()).unwrap();
+            let reread = serde_json::json!(activated);
+            stored.assert_whole("Run directory", &stored.json(), &reread, &[]);
+        }
+    }
 }

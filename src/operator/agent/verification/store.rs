@@ -110,3 +110,25 @@ impl VerifierStore {
         self.has_failed = result.is_err();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::operator::agent::state_file::REVISION_FILE;
+
+    #[test]
+    fn reads_the_file_of_each_release() {
+        for stored in test_support::releases::stored(&format!("database/{REVISION_FILE}")) {
+            let contents: Contents = read_state_file(&stored.path).unwrap();
+            let moves = [
+                ("hasGatewayFlag", "hasGatewayRows"),
+                ("hasLostWorkloadsOrRole", "hasLostUsers"),
+            ];
+            let reread = serde_json::json!(contents);
+            stored.assert_whole("Revision file", &stored.json(), &reread, &moves);
+
+            assert!(contents.verifier.is_verifying());
+            assert!(contents.spec.unwrap().gateway_flag.is_set());
+        }
+    }
+}

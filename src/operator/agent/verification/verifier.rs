@@ -85,7 +85,8 @@ enum Phase {
 struct Attempt {
     /// What worked before the revision was applied.
     baseline: Signals,
-    /// See [`Signals::has_lost_users`].
+    /// See [`Signals::has_lost_users`]. The alias is its name in format 1.
+    #[serde(alias = "hasLostWorkloadsOrRole")]
     has_lost_users: bool,
     /// A daemon was restarted for a reason other than a crash.
     has_restarted: bool,

@@ -108,7 +108,7 @@ pub fn availability(
 
     let spec = &node.chassis_node.spec;
     let placement = &node.chassis_node.lifecycle().placement;
-    let is_losing_role = spec.gateway_flag && spec.role < Role::Gateway;
+    let is_losing_role = spec.gateway_flag.is_set() && spec.role < Role::Gateway;
     // A restart can last for a whole outage, so ports do not wait for one that is overdue.
     let is_updating = node
         .chassis_node

@@ -198,7 +198,7 @@ impl Machine {
     }
 
     pub fn is_gateway(&self) -> bool {
-        self.chassis_node.spec.gateway_flag
+        self.chassis_node.spec.gateway_flag.is_set()
     }
 
     /// The revisions of its two running daemons and of its settings, and since when it has them.

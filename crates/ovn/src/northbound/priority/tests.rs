@@ -135,3 +135,19 @@ fn ignores_foreign_markers(#[case] text: &str, #[case] original: Option<i64>) {
     let raise = None;
     assert_eq!(Markers::parse(&row).unwrap(), Markers { original, raise });
 }
+
+#[test]
+fn reads_the_markers_of_each_release() {
+    for stored in test_support::releases::stored("gateway-chassis.json") {
+        let mut markers = Vec::new();
+        for row in stored.json().as_array().unwrap() {
+            let row = Row::parse(row.clone()).unwrap();
+            let parsed = Markers::parse(&row).unwrap();
+            assert_eq!(Some(&parsed.to_datum()), row.get("external_ids"));
+            markers.push(parsed);
+        }
+
+        assert!(markers.iter().any(|row| row.original == Some(30)));
+        assert!(markers.iter().any(|row| row.raise.is_some()));
+    }
+}

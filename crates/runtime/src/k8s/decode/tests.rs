@@ -1,7 +1,7 @@
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{Event, Node, Pod};
 use kube::core::{ObjectList, WatchEvent};
-use ovn_chassis_api::{NodePhase, OVNChassis, OVNChassisNode, Role};
+use ovn_chassis_api::{NodePhase, OVNChassis, OVNChassisNode, ProbeState, Role, TransferProblem};
 use rstest::rstest;
 use serde_json::{Value, json};
 
@@ -54,6 +54,34 @@ fn unreadable_field_spares_the_others(
     assert_eq!(node.finalizers(), ["f"]);
     assert_eq!(node.spec.role, Role::Gateway);
     assert_eq!(node.phase(), NodePhase::Parked);
+}
+
+#[test]
+fn unknown_value_spares_the_rest_of_the_lifecycle() {
+    let mut object = chassis_node();
+    object["status"]["lifecycle"]["hasGatewayRows"] = json!(true);
+    object["status"]["lifecycle"]["parking"] = json!({"cause": "Later"});
+    let node: OVNChassisNode = decoded(&object);
+
+    assert_eq!(paths(&node), ["status.lifecycle.parking"]);
+    assert_eq!(node.phase(), NodePhase::Parked);
+    assert!(node.lifecycle().placement.has_gateway_rows);
+}
+
+#[test]
+fn unknown_result_spares_the_rest_of_a_report() {
+    let mut object = chassis_node();
+    object["status"]["probes"] = json!([{"network": "a", "target": "b", "state": "Later"}]);
+    object["status"]["transferResults"] =
+        json!([{"id": "a", "transferred": 1, "problem": "Later"}]);
+    let node: OVNChassisNode = decoded(&object);
+
+    assert_eq!(paths(&node), [""; 0]);
+    assert_eq!(node.probes()[0].state, ProbeState::Unknown);
+    assert_eq!(
+        node.transfer_results()[0].problem,
+        Some(TransferProblem::Unknown)
+    );
 }
 
 #[test]
@@ -172,4 +200,40 @@ fn fuzz_objects() {
         let _ = parse_request(&status.certificate_request.unwrap_or_default(), "a");
         true
     });
+}
+
+fn contents<K: Decodable>(object: &K) -> Value {
+    assert_eq!(paths(object), [""; 0]);
+    json!([json!(object)["spec"], json!(object)["status"]])
+}
+
+#[test]
+fn reads_the_objects_of_each_release() {
+    for stored in test_support::releases::stored("ovnchassis.json") {
+        let object = stored.json();
+        let written = json!([object["spec"], object["status"]]);
+        let reread = contents(&decoded::<OVNChassis>(&object));
+        stored.assert_whole("OVNChassis", &written, &reread, &[]);
+    }
+
+    for (file, phase) in [
+        ("parked-node.json", NodePhase::Parked),
+        ("active-node.json", NodePhase::Active),
+    ] {
+        for stored in test_support::releases::stored(file) {
+            let object = stored.json();
+            let mut node: OVNChassisNode = decoded(&object);
+            assert_eq!(node.phase(), phase);
+            assert!(node.spec.gateway_flag.is_set());
+            let mut spec = node.spec.clone();
+            spec.gateway_flag.set(true);
+            assert_eq!(spec.compute_config_hash(), spec.config_hash);
+
+            let observed = node.status.as_mut().unwrap().observed.as_mut().unwrap();
+            observed.gateway_flag = Some(observed.has_gateway_flag());
+            let written = json!([object["spec"], object["status"]]);
+            let moves = [("/observed/gateway", "/observed/gatewayFlag")];
+            stored.assert_whole("OVNChassisNode", &written, &contents(&node), &moves);
+        }
+    }
 }

@@ -80,7 +80,7 @@ impl Node {
         inputs.snapshot.probes.is_frequent = true;
         inputs.snapshot.probes.addresses = vec![address("192.0.2.9"), address("10.20.0.9")];
         let spec = OVNChassisNodeSpec {
-            gateway_flag: true,
+            gateway_flag: true.into(),
             overwrite_settings: true,
             ..spec()
         };

@@ -579,7 +579,7 @@ fn reverted_node_still_applies_role() {
     assert_eq!(report.conditions[0].reason.to_string(), "Reverted");
     assert_eq!(report.status.applied_hash.as_deref(), Some("h1"));
 
-    inputs.spec_mut().gateway_flag = true;
+    inputs.spec_mut().gateway_flag.set(true);
     assert_eq!(inputs.writes(), ["ovn-cms-options"]);
 }
 
