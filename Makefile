@@ -16,10 +16,10 @@ CARGO_BENCHMARK = OVN_CHASSIS_TEST_BINARY=$(LAB_BINARY) $(CARGO_TEST)
 RUN_BENCHMARK = $(CARGO_BENCHMARK) --test process -- --ignored --nocapture
 SCRIPTS = $(shell git grep -lE '^.!/.*(bash|sh)$$' -- .ci benches hooks release tests ':!*.rs' ':!*.md')
 
-.PHONY: help demo test test-smoke test-full test-unit test-integration test-e2e test-neutron chaos \
-	model model-large fuzz bench bench-pod-replacement bench-transfer bench-moves bench-packet-loss \
-	bench-restarts bench-memory scale lint golden release pin packages tools image lab-up lab-down \
-	lab-kubectl
+.PHONY: help demo test test-smoke test-full test-unit test-integration test-e2e test-upgrade \
+	test-neutron chaos model model-large fuzz bench bench-pod-replacement bench-transfer bench-moves \
+	bench-packet-loss bench-restarts bench-memory scale lint golden release pin packages tools image \
+	lab-up lab-down lab-kubectl
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "%-22s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -44,6 +44,9 @@ test-integration: ## Test against a real API server and real OVN databases
 
 test-e2e: ## Test on three nodes with a kernel datapath (FILES=, ONLY=regex, KEEP=1, RUNNING=1)
 	@tests/e2e/run $(FILES)
+
+test-upgrade: ## Upgrade each earlier release under traffic (RELEASES=, MODES=, RECORD=1, BASELINE=1)
+	@tests/run upgrade
 
 test-neutron: ## Test with Neutron writing to the Northbound database
 	@tests/run neutron

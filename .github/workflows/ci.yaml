@@ -47,6 +47,8 @@ jobs:
       LAB_CACHE: /var/cache/ovn-chassis
     steps:
       - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # The upgrade tests build the earlier releases.
       - uses: actions/setup-go@v5
         if: matrix.arguments != ''
         with:

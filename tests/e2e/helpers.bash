@@ -297,7 +297,8 @@ assert_loss() {
     result=$(jq -cse --arg name "$name" '.[] | select(.traffic == $name).echo' <<<"$results") ||
       fail "the flow $name has no result: $results"
     jq -r --arg name "$name" --arg limit "${limit#*=}" <<<"$result" >&3 \
-      '"#   \($name): lost \(.lost) of \(.sent) packets (at most \($limit))"'
+      '"#   \($name): lost \(.lost) of \(.sent) packets (at most \($limit)), " +
+        "longest gap \(.longest_gap_s) s"'
     if ! jq -e --argjson limit "${limit#*=}" --argjson rate $PACKETS_PER_SECOND \
       '.sent > $rate and .lost <= $limit' <<<"$result"; then
       exceeded+=$'\n'"$name: $result"

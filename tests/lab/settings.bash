@@ -29,6 +29,8 @@ export LAB_BIN=$LAB_TOOLS/bin
 export LAB_LINUX=${LAB_LINUX-}
 # The unpacked guest kernel package.
 export LAB_KERNEL=$LAB_CACHE/kernel${LAB_LINUX:+-$LAB_LINUX}
+# What build-release exports and builds, in one directory for each commit.
+export LAB_RELEASES=$LAB_CACHE/releases
 # What install-qemu unpacks.
 export LAB_QEMU=$LAB_CACHE/qemu
 # Signs node certificates in the tests. Its CRDs are in the directory `crds` next to the binary.
@@ -85,6 +87,9 @@ lab_target_dir() { realpath --canonicalize-missing "${CARGO_TARGET_DIR:-$REPO/ta
 
 # Prints the path of the binary that `build-binary` produces.
 lab_binary() { echo "$(lab_target_dir)/lab/debug/ovn-chassis"; }
+
+# Prints the tag or commit of each earlier release, oldest first.
+lab_releases() { awk '/^[^#]/ {print $1}' "$REPO/tests/upgrade/releases"; }
 
 lab_kernel_image() { echo "$LAB_KERNEL/boot/vmlinuz-$(<"$LAB_KERNEL/version")"; }
 
