@@ -38,6 +38,23 @@ async fn accepts_matching_ip_address() {
 }
 
 #[tokio::test]
+async fn connects_with_a_certificate_of_version_1() {
+    let dir = tempfile::tempdir().unwrap();
+    let fixtures = test_support::repository_root().join("tests/support/pki");
+    let client = Identity {
+        certificate: read_file(&fixtures, "version-1.crt"),
+        key: read_file(&fixtures, "version-1.key"),
+    };
+    // The certificate is self-signed, so the server has to trust it as a CA.
+    let mut ca = CertificateAuthority::new("ca");
+    ca.certificate += &client.certificate;
+    let server = Server::standalone(dir.path(), NORTHBOUND, Transport::Tls(&ca));
+
+    let material = tls_material(&ca, &client);
+    wait_for_connection(&spawn_client(&server, material, ServerVerification::Verify)).await;
+}
+
+#[tokio::test]
 async fn name_mismatch_needs_chain_mode() {
     let dir = tempfile::tempdir().unwrap();
     let ca = CertificateAuthority::new("ca");

@@ -10,12 +10,13 @@ use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, InvalidDnsNameError, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
+use rustls::sign::{CertifiedKey, SigningKey, SingleCertAndKey};
 use rustls::{
     AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, OtherError,
     RootCertStore, SignatureScheme,
 };
 use tokio::sync::watch;
-use x509_parser::prelude::{ASN1Time, FromDer, Validity, X509Certificate};
+use x509_parser::prelude::{ASN1Time, FromDer, X509Certificate};
 
 use super::endpoint::Endpoint;
 
@@ -32,8 +33,8 @@ pub enum TlsError {
     InvalidServerName(#[source] InvalidDnsNameError),
     #[error("invalid {item}: {reason}")]
     InvalidCredentials { item: &'static str, reason: String },
-    #[error("the client certificate does not match the key: {0}")]
-    KeyMismatch(#[source] rustls::Error),
+    #[error("the client certificate does not match the key")]
+    KeyMismatch,
     #[error("the {CERTIFICATE} expired on {}; renew it", format_date(*.0))]
     ClientCertificateExpired(ASN1Time),
     #[error("the {CERTIFICATE} is not valid before {}; renew it", format_date(*.0))]
@@ -154,11 +155,16 @@ pub enum ServerVerification {
     Verify,
 }
 
+/// Removes the byte order mark that some editors write. Files that were joined can have several.
+fn decode_pem(pem: &[u8]) -> String {
+    String::from_utf8_lossy(pem).replace('\u{feff}', "")
+}
+
 fn parse_certificates(
     item: &'static str,
     pem: &[u8],
 ) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let certificates = CertificateDer::pem_slice_iter(pem)
+    let certificates = CertificateDer::pem_slice_iter(decode_pem(pem).as_bytes())
         .collect::<Result<Vec<_>, _>>()
         .map_err(|error| TlsError::invalid(item, error))?;
     if certificates.is_empty() {
@@ -167,11 +173,41 @@ fn parse_certificates(
     Ok(certificates)
 }
 
-/// Returns the validity period of a certificate in the client's chain.
-fn parse_validity(certificate: &CertificateDer<'_>) -> Result<Validity, TlsError> {
+fn parse_key(pem: &[u8]) -> Result<Arc<dyn SigningKey>, TlsError> {
+    let pem = decode_pem(pem);
+    if pem.contains("BEGIN ENCRYPTED") || pem.contains("Proc-Type: 4,ENCRYPTED") {
+        let reason = "it has a passphrase; remove that with `openssl pkey`";
+        return Err(TlsError::invalid(KEY, reason));
+    }
+
+    let key = PrivateKeyDer::from_pem_slice(pem.as_bytes());
+    let key = key.map_err(|error| TlsError::invalid(KEY, error))?;
+    ring::sign::any_supported_type(&key).map_err(|_| {
+        let reason = "it must be RSA with 2048 to 4096 bits, ECDSA with P-256 or P-384, or Ed25519";
+        TlsError::invalid(KEY, reason)
+    })
+}
+
+/// Parses a certificate in the client's chain.
+fn parse_x509<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, TlsError> {
     let (_, parsed) = X509Certificate::from_der(certificate)
         .map_err(|error| TlsError::invalid(CERTIFICATE, error))?;
-    Ok(parsed.validity().clone())
+    Ok(parsed)
+}
+
+/// Returns the client's identity. rustls would also compare the keys, but it cannot parse a
+/// certificate of X.509 version 1, which the server accepts.
+fn parse_identity(material: &TlsMaterial) -> Result<CertifiedKey, TlsError> {
+    let chain = parse_certificates(CERTIFICATE, &material.certificate)?;
+    let key = parse_key(&material.key)?;
+    check_validity(&chain)?;
+
+    if let Some((own, public_key)) = chain.first().zip(key.public_key())
+        && parse_x509(own)?.public_key().raw != public_key.as_ref()
+    {
+        return Err(TlsError::KeyMismatch);
+    }
+    Ok(CertifiedKey::new(chain, key))
 }
 
 /// Checks that every certificate in the client's chain is currently valid.
@@ -181,7 +217,7 @@ fn parse_validity(certificate: &CertificateDer<'_>) -> Result<Validity, TlsError
 fn check_validity(chain: &[CertificateDer<'_>]) -> Result<(), TlsError> {
     let now = ASN1Time::now();
     for certificate in chain {
-        let validity = parse_validity(certificate)?;
+        let validity = parse_x509(certificate)?.validity().clone();
         if now > validity.not_after {
             return Err(TlsError::ClientCertificateExpired(validity.not_after));
         }
@@ -209,8 +245,8 @@ impl TlsMaterial {
         let chain = parse_certificates(CERTIFICATE, &self.certificate).ok()?;
         chain
             .iter()
-            .filter_map(|certificate| parse_validity(certificate).ok())
-            .map(|validity| validity.not_after.timestamp())
+            .filter_map(|certificate| parse_x509(certificate).ok())
+            .map(|certificate| certificate.validity().not_after.timestamp())
             .min()
     }
 }
@@ -230,10 +266,7 @@ pub(super) fn client_config(
             .map_err(|error| TlsError::invalid(CA, error))?;
     }
 
-    let chain = parse_certificates(CERTIFICATE, &material.certificate)?;
-    let key = PrivateKeyDer::from_pem_slice(&material.key)
-        .map_err(|error| TlsError::invalid(KEY, error))?;
-    check_validity(&chain)?;
+    let identity = SingleCertAndKey::from(parse_identity(material)?);
 
     let provider = Arc::new(ring::default_provider());
     let inner = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone())
@@ -247,11 +280,10 @@ pub(super) fn client_config(
 
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
-        .map_err(TlsError::KeyMismatch)?
+        .map_err(|error| TlsError::invalid("TLS configuration", error))?
         .dangerous()
         .with_custom_certificate_verifier(verifier)
-        .with_client_auth_cert(chain, key)
-        .map_err(TlsError::KeyMismatch)?;
+        .with_client_cert_resolver(Arc::new(identity));
     Ok(Arc::new(config))
 }
 
@@ -360,6 +392,50 @@ mod tests {
         assert_eq!(format!("{valid:?}"), "TlsMaterial { .. }");
         // rcgen's default expiry is 4096-01-01.
         assert_eq!(valid.expiry_timestamp(), Some(67090118400));
+    }
+
+    fn read_fixture(name: &str) -> Vec<u8> {
+        let directory = test_support::repository_root().join("tests/support/pki");
+        std::fs::read(directory.join(name)).unwrap()
+    }
+
+    #[test]
+    fn accepts_a_certificate_of_version_1() {
+        let version_1 = TlsMaterial {
+            certificate: read_fixture("version-1.crt"),
+            key: read_fixture("version-1.key"),
+            ..material()
+        };
+        version_1.check().unwrap();
+    }
+
+    #[test]
+    fn reads_files_as_windows_saves_them() {
+        let save = |pem: &[u8]| {
+            let text = String::from_utf8_lossy(pem).replace('\n', "\r\n");
+            format!("\u{feff}{text}").into_bytes()
+        };
+        let valid = material();
+        let saved = TlsMaterial {
+            ca: [save(&valid.ca), save(&material().ca)].concat(),
+            certificate: save(&valid.certificate),
+            key: save(&valid.key),
+        };
+
+        saved.check().unwrap();
+        assert_eq!(parse_certificates(CA, &saved.ca).unwrap().len(), 2);
+    }
+
+    #[test]
+    fn says_why_a_key_is_unusable() {
+        for (file, expected) in [("encrypted.key", "passphrase"), ("p-521.key", "P-384")] {
+            let key = read_fixture(file);
+            let message = TlsMaterial { key, ..material() }
+                .check()
+                .unwrap_err()
+                .to_string();
+            assert!(message.contains(expected), "{message}");
+        }
     }
 
     #[test]
