@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context;
+use ovn_chassis_runtime::ops::duration::seconds_in;
 use ovn_chassis_runtime::ops::{Shutdown, one_thread};
 
 use crate::hook::gateway::MAX_MOVE_SECONDS;
@@ -19,7 +20,7 @@ use crate::operator::hook::start::{OPERATOR_HEADING, StartOptions};
 use crate::{hook, operator};
 
 /// The pod's grace period has 60 seconds for the stop. The rest is for SIGTERM and the agent.
-const HOOK_TIMEOUT: Duration = Duration::from_secs(40);
+const HOOK_TIMEOUT_SECONDS: u32 = 40;
 
 /// Commands that run inside the daemons' containers.
 #[derive(Debug, Clone, clap::Args)]
@@ -77,15 +78,15 @@ struct StartArgs {
 struct PreStopArgs {
     /// The daemon of this container
     daemon: Daemon,
-    /// How long to wait for the gateway ports to leave (ovs-vswitchd). The pod's
-    /// terminationGracePeriodSeconds should be 60 more
-    #[arg(long, default_value_t = 300, value_name = "SECONDS")]
-    #[arg(value_parser = clap::value_parser!(u64).range(1..=MAX_MOVE_SECONDS))]
-    move_timeout: u64,
+    /// How long to wait for the gateway ports to leave (ovs-vswitchd), in seconds or such as 5m.
+    /// The pod's terminationGracePeriodSeconds should be 60 more
+    #[arg(long, default_value_t = 300, value_name = "DURATION")]
+    #[arg(value_parser = seconds_in(1..=MAX_MOVE_SECONDS))]
+    move_timeout: u32,
     /// Timeout of the stop after that, for tests
-    #[arg(long, hide = true, default_value_t = HOOK_TIMEOUT.as_secs(), value_name = "SECONDS")]
-    #[arg(value_parser = clap::value_parser!(u64).range(1..=600))]
-    timeout: u64,
+    #[arg(long, hide = true, default_value_t = HOOK_TIMEOUT_SECONDS, value_name = "DURATION")]
+    #[arg(value_parser = seconds_in(1..=600))]
+    timeout: u32,
     #[command(flatten)]
     pod: PodArgs,
 }
@@ -161,8 +162,8 @@ async fn start(args: StartArgs) -> anyhow::Result<ExitCode> {
 
 async fn pre_stop(args: PreStopArgs) -> anyhow::Result<()> {
     let daemon = args.daemon;
-    let move_timeout = Duration::from_secs(args.move_timeout);
-    let stop_timeout = Duration::from_secs(args.timeout);
+    let move_timeout = Duration::from_secs(args.move_timeout.into());
+    let stop_timeout = Duration::from_secs(args.timeout.into());
     match args.pod.kind() {
         PodKind::Sidecar(node) => {
             hook::pre_stop::run(&node, daemon, move_timeout, stop_timeout).await

@@ -24,7 +24,7 @@ use serde::Serialize;
 
 use super::output::{format_table, printable};
 use super::progress::format_drain;
-use super::target::{Cluster, Target};
+use super::target::{Cluster, Target, parse_node_name};
 use super::view::assess_node;
 
 /// How long `--watch` collects related changes before it prints them.
@@ -50,6 +50,7 @@ const DEFAULT_COLUMNS: usize = 4;
 #[derive(Debug, Args)]
 pub struct StatusArgs {
     /// Show only these nodes.
+    #[arg(value_parser = parse_node_name)]
     nodes: Vec<String>,
     /// Output format.
     #[arg(short, long)]

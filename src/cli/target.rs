@@ -6,10 +6,10 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use clap::Args;
 use k8s_openapi::api::core::v1::{Node, Pod};
-use k8s_openapi::jiff::SignedDuration;
 use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Api, Client, ResourceExt};
 use ovn_chassis_api::conditions::chassis::SPEC_ACCEPTED;
+use ovn_chassis_api::ids::is_hostname;
 use ovn_chassis_api::names::DRAINED_LABELS_ANNOTATION;
 use ovn_chassis_api::{OVNChassis, OVNChassisNode, Role};
 use ovn_chassis_runtime::k8s::cache::CachedResource;
@@ -17,6 +17,7 @@ use ovn_chassis_runtime::k8s::pods::NO_MIRROR_PODS;
 use ovn_chassis_runtime::k8s::{
     Decoded, KubeError, Namespaced, ObjectKey, call_with_timeout, connect_to,
 };
+use ovn_chassis_runtime::ops::duration::{DurationError, parse_duration};
 use serde_json::{Value, json};
 
 use super::output::{CommandError, print_line};
@@ -28,10 +29,10 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 #[derive(Clone, Debug, Default, Args)]
 pub struct Target {
     /// Namespace of the OVNChassis. Default: all namespaces.
-    #[arg(short, long)]
+    #[arg(short, long, value_parser = parse_name)]
     pub namespace: Option<String>,
     /// Name of the OVNChassis. Default: the one that owns the node.
-    #[arg(short, long)]
+    #[arg(short, long, value_parser = parse_name)]
     pub chassis: Option<String>,
     /// Name of the kubeconfig context to use. Default: the current context.
     #[arg(long)]
@@ -62,9 +63,10 @@ impl Target {
 /// Flags of the commands that change nodes.
 #[derive(Clone, Debug, Args)]
 pub struct NodeArgs {
-    /// Names of the nodes.
+    /// The nodes, as NAME or node/NAME.
     #[arg(
         value_name = "NODE",
+        value_parser = parse_node_name,
         required_unless_present = "selector",
         conflicts_with = "selector"
     )]
@@ -80,11 +82,28 @@ pub struct NodeArgs {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum FlagError {
+pub(super) enum FlagError {
     #[error("an empty selector would match every Node")]
     EmptySelector,
-    #[error("expected a duration such as 90s, 5m or 1h30m")]
-    InvalidDuration,
+    #[error("expected a name that consists of letters, digits, '-' and '.'")]
+    InvalidName,
+}
+
+/// Parses the name of an object. One from a file or a pipe may have whitespace around it.
+fn parse_name(text: &str) -> Result<String, FlagError> {
+    let name = text.trim();
+    if !is_hostname(name) {
+        return Err(FlagError::InvalidName);
+    }
+    Ok(name.to_owned())
+}
+
+/// Also accepts `node/NAME`, which is what kubectl and this program print.
+pub(super) fn parse_node_name(text: &str) -> Result<String, FlagError> {
+    match text.trim().split_once('/') {
+        Some(("node" | "nodes" | "no", name)) => parse_name(name),
+        _ => parse_name(text),
+    }
 }
 
 /// Rejects a blank selector, which typically comes from an unset shell variable.
@@ -95,15 +114,9 @@ fn parse_selector(text: &str) -> Result<String, FlagError> {
     Ok(text.to_owned())
 }
 
-/// Parses `90s`, `5m`, `1h30m` or a number of seconds. Zero means no limit.
-fn parse_timeout(text: &str) -> Result<Duration, FlagError> {
-    let timeout = match text.parse() {
-        Ok(seconds) => Duration::from_secs(seconds),
-        Err(_) => text
-            .parse::<SignedDuration>()
-            .and_then(Duration::try_from)
-            .map_err(|_| FlagError::InvalidDuration)?,
-    };
+/// Zero means no limit.
+fn parse_timeout(text: &str) -> Result<Duration, DurationError> {
+    let timeout = parse_duration(text)?;
     if timeout.is_zero() {
         return Ok(Duration::MAX);
     }
@@ -406,5 +419,17 @@ mod tests {
     fn parses_timeouts(#[case] text: &str, #[case] seconds: Option<u64>) {
         let timeout = parse_timeout(text).ok();
         assert_eq!(timeout.map(|timeout| timeout.as_secs()), seconds);
+    }
+
+    #[rstest]
+    #[case("gw0.example.org", Some("gw0.example.org"))]
+    #[case("node/gw0", Some("gw0"))]
+    #[case(" nodes/gw0 \r", Some("gw0"))]
+    #[case("pod/gw0", None)]
+    #[case("gw0 gw1", None)]
+    #[case("gw0?watch=1", None)]
+    #[case("node/", None)]
+    fn parses_node_names(#[case] text: &str, #[case] expected: Option<&str>) {
+        assert_eq!(parse_node_name(text).ok().as_deref(), expected);
     }
 }

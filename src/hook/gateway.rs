@@ -33,7 +33,7 @@ pub(crate) const HOOK_START_TIMEOUT: Duration = Duration::from_secs(5);
 /// Neither a released lock nor an exiting daemon causes an inotify event.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The largest `--move-timeout`.
-pub(crate) const MAX_MOVE_SECONDS: u64 = 3600;
+pub(crate) const MAX_MOVE_SECONDS: u32 = 3600;
 
 const NO_AGENT: &str = "no agent has reported on this node; check that it runs, and that both \
     containers mount the host's /run/ovn-chassis";
@@ -136,7 +136,7 @@ pub(crate) fn may_host_ports(node: &LocalNode) -> bool {
 /// Waits until `ovs-vswitchd` has exited, or its hook has not been running for
 /// [`HOOK_START_TIMEOUT`]. In that case, only the caller's container is being stopped.
 pub(crate) async fn wait_for_switch(node: &LocalNode) {
-    let deadline = Instant::now() + Duration::from_secs(MAX_MOVE_SECONDS);
+    let deadline = Instant::now() + Duration::from_secs(MAX_MOVE_SECONDS.into());
     let mut hook_seen_at = Instant::now();
 
     while node.is_running(Daemon::OvsVswitchd) && hook_seen_at.elapsed() < HOOK_START_TIMEOUT {

@@ -236,6 +236,11 @@ fn wrong_arguments_print_one_line() {
             "node/mistyped-c skipped: not a chassis",
         ),
         (
+            format!("undrain node/mistyped-b -n {namespace}"),
+            1,
+            " node/mistyped-b not found",
+        ),
+        (
             format!("drain mistyped-b -n {namespace}"),
             1,
             "node/mistyped-b not found",

@@ -7,6 +7,7 @@ use clap::Args;
 use ovn_chassis_ovsdb::ServerVerification;
 use ovn_chassis_runtime::k8s::lease::LeaseSettings;
 use ovn_chassis_runtime::ops::LogFormat;
+use ovn_chassis_runtime::ops::duration::seconds_in;
 
 /// Run the controller.
 #[derive(Clone, Debug, Args)]
@@ -18,8 +19,8 @@ pub struct ControllerArgs {
     #[arg(long, default_value = "ovn-chassis-controller")]
     pub lease_name: String,
     /// Seconds after which another replica may take over a Lease that has not been renewed.
-    #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u64).range(2..=300))]
-    pub lease_duration_seconds: u64,
+    #[arg(long, default_value_t = 15, value_name = "DURATION", value_parser = seconds_in(2..=300))]
+    pub lease_duration_seconds: u32,
     /// Leader election identity. Must be unique among the replicas.
     #[arg(long, env = "POD_NAME")]
     pub identity: String,
@@ -31,12 +32,12 @@ pub struct ControllerArgs {
     #[arg(long)]
     pub image: Option<String>,
     /// Seconds without progress until a Job fails.
-    #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(i64).range(1..=86_400))]
-    pub job_deadline_seconds: i64,
+    #[arg(long, default_value_t = 300, value_name = "DURATION", value_parser = seconds_in(1..=86_400))]
+    pub job_deadline_seconds: u32,
     /// Seconds that a drain waits for an unresponsive agent, or for the gateway ports of a deleted
     /// Node to move.
-    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=3600))]
-    pub dead_agent_wait_seconds: u64,
+    #[arg(long, default_value_t = 30, value_name = "DURATION", value_parser = seconds_in(1..=3600))]
+    pub dead_agent_wait_seconds: u32,
     /// How to verify the server certificates of the OVN databases.
     #[arg(long, value_enum, default_value_t = ServerVerification::Verify)]
     pub ovsdb_verify: ServerVerification,
@@ -47,7 +48,7 @@ pub struct ControllerArgs {
 
 impl ControllerArgs {
     pub(super) fn job_deadline(&self) -> Duration {
-        Duration::from_secs(self.job_deadline_seconds.unsigned_abs())
+        Duration::from_secs(self.job_deadline_seconds.into())
     }
 
     pub(super) fn lease(&self) -> LeaseSettings {
@@ -55,7 +56,7 @@ impl ControllerArgs {
             namespace: self.lease_namespace.clone(),
             name: self.lease_name.clone(),
             identity: self.identity.clone(),
-            duration: Duration::from_secs(self.lease_duration_seconds),
+            duration: Duration::from_secs(self.lease_duration_seconds.into()),
         }
     }
 }

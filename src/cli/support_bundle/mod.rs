@@ -30,7 +30,7 @@ use self::containers::{Log, fetch_node_state};
 use self::objects::Query;
 use super::output::{CommandError, print_line, printable};
 use super::status::{self, PodsByChassis};
-use super::target::{Cluster, Target, list};
+use super::target::{Cluster, Target, list, parse_node_name};
 
 /// Where to look for a controller that has never written a status.
 const DEFAULT_CONTROLLER_NAMESPACE: &str = "ovn-chassis-system";
@@ -41,7 +41,7 @@ const MAX_PROGRESS_LINES: usize = 10;
 #[derive(Debug, Args)]
 pub struct SupportBundleArgs {
     /// Read the logs and the state of only these nodes. Default: all chassis nodes.
-    #[arg(value_name = "NODE")]
+    #[arg(value_name = "NODE", value_parser = parse_node_name)]
     nodes: Vec<String>,
     /// Path of the archive, which must not exist. Default: ovn-chassis-support-TIME.tar.gz.
     #[arg(short, long, value_name = "FILE")]

@@ -57,7 +57,7 @@ async fn apply(
 }
 
 async fn create(ctx: &Context, chassis: &OVNChassis, name: &NodeName, kind: JobKind) -> Result<()> {
-    let deadline_seconds = ctx.settings.job_deadline_seconds;
+    let deadline_seconds = ctx.settings.job_deadline_seconds.into();
     let job = job(chassis, &ctx.image, deadline_seconds, kind, name);
 
     let created = match ctx.api.create(&job).await {

@@ -133,7 +133,8 @@ impl ObservedNode {
 
         // Each of these uses facts that the previous ones have set.
         observation.read_rows(&mut state.row_backoff);
-        observation.read_objects(Duration::from_secs(ctx.settings.dead_agent_wait_seconds));
+        let agent_timeout = Duration::from_secs(ctx.settings.dead_agent_wait_seconds.into());
+        observation.read_objects(agent_timeout);
         observation.read_pending_writes(ctx.rejections_of(&observation.chassis_node));
         observation.read_placement(&cloud, &assessed, &mut state.placement);
 

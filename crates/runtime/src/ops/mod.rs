@@ -1,5 +1,6 @@
 //! Logs, metrics, health and shutdown of a process.
 
+pub mod duration;
 mod fail_point;
 pub mod http;
 pub mod metrics;
