@@ -136,6 +136,7 @@ pub fn format_pods(namespace: &str, pods: &[&Pod]) -> Entry {
 
 fn format_objects(mut objects: Vec<Value>) -> Result<String> {
     objects.iter_mut().for_each(remove_bulky_fields);
+    objects.iter_mut().for_each(remove_private_values);
     Ok(serde_json::to_string_pretty(&objects)? + "\n")
 }
 
@@ -149,5 +150,47 @@ fn remove_bulky_fields(object: &mut Value) {
         if let Some(parent) = object.get_mut(parent).and_then(Value::as_object_mut) {
             parent.remove(field);
         }
+    }
+}
+
+/// Removes the values of environment variables, which may be passwords, and the annotation in which
+/// kubectl keeps a copy of them. A pod's template can be at any depth.
+fn remove_private_values(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(remove_private_values),
+        Value::Object(members) => {
+            members.remove("kubectl.kubernetes.io/last-applied-configuration");
+            let variables = members.get_mut("env").and_then(Value::as_array_mut);
+            for value in variables
+                .into_iter()
+                .flatten()
+                .filter_map(|v| v.get_mut("value"))
+            {
+                *value = Value::from("(removed)");
+            }
+            members.values_mut().for_each(remove_private_values);
+        }
+        _ => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn omits_the_values_of_variables() {
+        let from_field = json!({"name": "NODE", "valueFrom": {"fieldRef": {"fieldPath": "a"}}});
+        let containers = json!([{"env": [{"name": "PASSWORD", "value": "hunter2"}, from_field]}]);
+        let pod = json!({"spec": {"containers": containers, "initContainers": containers}});
+        let applied = json!({"kubectl.kubernetes.io/last-applied-configuration": pod.to_string()});
+        let daemon_set = json!({"metadata": {"annotations": applied}, "spec": {"template": pod}});
+
+        let text = format_objects(vec![pod, daemon_set]).unwrap();
+        assert!(!text.contains("hunter2"), "{text}");
+        assert_eq!(text.matches("PASSWORD").count(), 4);
+        assert_eq!(text.matches("fieldPath").count(), 4);
     }
 }
