@@ -2,6 +2,7 @@
 
 use anyhow::{Result, bail};
 use ovn_chassis_api::conditions::node::UPLINKS_READY;
+use ovn_chassis_api::ids::as_argument;
 use ovn_chassis_api::lists::format_count;
 use ovn_chassis_api::reason::Reason;
 use ovn_chassis_api::{DrainFailure, Lifecycle, NodePhase, OVNChassisNode, ParkingCause, Role};
@@ -112,7 +113,7 @@ fn ensure_reachable(desired: DesiredState, view: &NodeView, initial: &NodeView) 
              remain in the databases. To deregister it, stop its ovn-controller, then run \
              ovn-sbctl chassis-del {}",
             view.owner(),
-            id.unwrap_or("ID")
+            as_argument(id.unwrap_or_default(), "ID")
         );
     }
 

@@ -95,6 +95,16 @@ fn is_id_character(c: char) -> bool {
     c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.')
 }
 
+/// Returns a name for a command that users are asked to run, or `placeholder` if a shell or an option
+/// parser would not take it literally. Any node can choose the names in a database.
+pub fn as_argument<'a>(name: &'a str, placeholder: &'a str) -> &'a str {
+    if is_hostname(name) && !name.starts_with('-') {
+        name
+    } else {
+        placeholder
+    }
+}
+
 /// Whether `text` is a valid chassis hostname: 1 to 253 letters, digits, `-`, `_` and `.`.
 pub fn is_hostname(text: &str) -> bool {
     // OVN accepts either in `requested-chassis`, so the same syntax applies.
@@ -127,5 +137,20 @@ mod tests {
             );
         }
         assert!(SystemId::parse("node-a.example_1").is_ok());
+    }
+
+    #[test]
+    fn only_plain_names_become_arguments() {
+        assert_eq!(as_argument("gw_0.example-1", "ID"), "gw_0.example-1");
+        for name in [
+            "",
+            "a; reboot",
+            "$(reboot)",
+            "a -- destroy Chassis b",
+            "--db",
+            "a\n",
+        ] {
+            assert_eq!(as_argument(name, "ID"), "ID");
+        }
     }
 }

@@ -9,6 +9,7 @@
 //!    fails.
 //! 4. The bridge's internal devices that have an address, through which the host routes.
 
+use ovn_chassis_api::ids::as_argument;
 use std::collections::{BTreeSet, VecDeque};
 
 use ovn_chassis_api::lists::format_name_list;
@@ -78,8 +79,9 @@ impl UplinkQuery<'_> {
             .collect();
         if routed.is_empty() || self.had_port {
             return missing(format!(
-                "bridge {name} has no uplink: run ovs-vsctl add-port {name} DEVICE or, with the \
-                 operator, set spec.bridgeMappings[].interface"
+                "bridge {name} has no uplink: run ovs-vsctl add-port {} DEVICE or, with the \
+                 operator, set spec.bridgeMappings[].interface",
+                as_argument(name, "BRIDGE")
             ));
         }
         self.evaluate(&routed, false)

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 
 use super::rollout::RolloutStatus;
+use crate::ids::as_argument;
 use crate::serialization::is_false;
 
 /// The observed state of an OVNChassis.
@@ -182,7 +183,7 @@ impl RemovedNode {
     /// Describes the rows that have returned, and how to remove them.
     pub fn describe_returned_rows(&self) -> Option<String> {
         let name = &self.name;
-        let id = &self.system_id;
+        let id = as_argument(&self.system_id, "ID");
         Some(match self.returned? {
             ReturnedRows::Registration => format!(
                 "node {name} left, but its chassis {id} is registered again. If the registration \

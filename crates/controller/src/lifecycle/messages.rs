@@ -2,6 +2,7 @@
 
 use ovn_chassis_api::NodePhase::{self, *};
 use ovn_chassis_api::conditions::Explanation;
+use ovn_chassis_api::ids::as_argument;
 use ovn_chassis_api::lists::{format_count, format_name_list};
 use ovn_chassis_api::reason::Reason;
 use ovn_chassis_api::{BlockedRemoval, ParkingCause, Role};
@@ -323,8 +324,9 @@ fn explain_settings(observed: &ObservedNode) -> PhaseExplanation {
             "node {} has the tunnel address {address}, with which chassis {holder} is already \
              registered, so it gets no tunnels. Give one of them another address (spec.encapCIDRs \
              selects the networks); if that registration is stale, run: \
-             ovn-sbctl chassis-del {holder}",
-            observed.name
+             ovn-sbctl chassis-del {}",
+            observed.name,
+            as_argument(holder.as_str(), "ID")
         );
         return PhaseExplanation::new(Reason::TunnelAddressTaken, message);
     }

@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use ovn_chassis_api::ids::as_argument;
 use ovn_chassis_api::names::UPLINKS_ANNOTATION;
 use ovn_chassis_api::{
     DatapathType, InvalidUplinks, OVNChassisNodeSpec, Role, parse_bridge_mappings,
@@ -64,17 +65,20 @@ enum UplinkError {
     ParentDown(String),
     #[error(
         "is refused, because it belongs to port {port} of bridge {bridge}: use another interface, \
-         or run `ovs-vsctl del-port {port}`"
+         or run `ovs-vsctl del-port {}`",
+        as_argument(port, "PORT")
     )]
     OtherPort { port: String, bridge: String },
     #[error(
         "is refused, because a second uplink beside port {port} of bridge {bridge} could form a \
-         loop: declare no interface, or run `ovs-vsctl del-port {port}`"
+         loop: declare no interface, or run `ovs-vsctl del-port {}`",
+        as_argument(port, "PORT")
     )]
     SecondUplink { port: String, bridge: String },
     #[error(
         "is refused, because port {port} would have to leave bridge {bridge}, and {reason}: if \
-         that is safe, run `ovs-vsctl del-port {port}`"
+         that is safe, run `ovs-vsctl del-port {}`",
+        as_argument(port, "PORT")
     )]
     Protected {
         port: String,
