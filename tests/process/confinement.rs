@@ -222,7 +222,7 @@ fn install(name: &str) -> ControlPlane {
 
     let admin = &control_plane.admin;
     admin.create(kube_api::NAMESPACE, "", named(NAMESPACE));
-    let grant = repository_root().join("manifests/sidecar/job-log-rbac.yaml");
+    let grant = repository_root().join("manifests/sidecar/optional/job-log-rbac.yaml");
     let apply = ["apply", "-f", grant.to_str().unwrap()];
     control_plane.kubectl(&apply).unwrap();
     for namespace in [NAMESPACE, SYSTEM_NAMESPACE, "kube-system"] {

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use test_support::central::Topology;
 use test_support::daemon::{Daemon, DaemonCommand};
 use test_support::kube_api::{
-    DAEMON_SET, NODE as NODE_KIND, OVN_CHASSIS, ROLE_BINDING, SECRET, format_condition,
+    DAEMON_SET, NODE as NODE_KIND, OVN_CHASSIS, ROLE, ROLE_BINDING, SECRET, format_condition,
 };
 use test_support::sidecar::{pod_name, read_example};
 use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
@@ -289,6 +289,9 @@ fn documented_commands_run() {
     world.control_plane.discard_on_drop = true;
     prepare_home(&world);
     world.create_node_object(NODE, false, false);
+    world
+        .kube
+        .delete(ROLE, &world.namespace, "ovn-chassis-job-log");
     for file in ["tls.crt", "tls.key", "ca.crt"] {
         std::fs::write(world.dir.join(file), "").unwrap();
     }
@@ -300,6 +303,13 @@ fn documented_commands_run() {
         run_script(&world, "kubectl delete secret ovn-client -n openstack").unwrap();
     }
     assert!(world.chassis_object()["spec"]["externalPods"].is_object());
+
+    let role = "kubectl get role -n openstack ovn-chassis-job-log --ignore-not-found";
+    assert_eq!(
+        run_script(&world, role).unwrap(),
+        "",
+        "this right is optional"
+    );
 
     // The page shows the same agent as the example that runs on real nodes.
     let example: Value = serde_saphyr::from_str(&read_example("daemonset.yaml")).unwrap();

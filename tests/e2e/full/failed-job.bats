@@ -6,6 +6,7 @@ source "$BATS_TEST_DIRNAME/../sidecar.bash"
 setup_file() {
   install-chart --set ovsdbVerify=chain --set 'extraArgs={--job-deadline-seconds=30}'
   print_example | kubectl apply -f -
+  kubectl apply -f "$REPO/manifests/sidecar/optional"
   set_roles node-a node-a
 }
 

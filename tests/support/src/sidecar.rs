@@ -58,7 +58,11 @@ pub fn pod_manifest(node: &str) -> Value {
 /// Creates the ServiceAccount of the pods, and lets the controller read its client certificate and
 /// log why a Job failed.
 pub fn grant_permissions(kube: &KubeApi, namespace: &str) {
-    for file in ["agent-rbac.yaml", "job-log-rbac.yaml", "secret-rbac.yaml"] {
+    for file in [
+        "agent-rbac.yaml",
+        "optional/job-log-rbac.yaml",
+        "secret-rbac.yaml",
+    ] {
         let yaml = read_example(file)
             .replace("namespace: openstack", &format!("namespace: {namespace}"))
             .replace("[ovn-client]", &format!("[{CLIENT_SECRET}]"));

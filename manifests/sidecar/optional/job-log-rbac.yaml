@@ -1,5 +1,5 @@
-# Lets the controller create the pod that `kubectl logs job/JOB` reads after a Job has failed. Skip
-# this file if the ServiceAccount `default` of the namespace has any rights, because the pod runs
+# Lets the controller create the pod that `kubectl logs job/JOB` reads after a Job has failed. Apply
+# this file only if the ServiceAccount `default` of the namespace has no rights, because the pod runs
 # under it. The Job's status and an event report the cause too.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role

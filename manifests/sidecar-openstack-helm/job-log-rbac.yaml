@@ -1,1 +1,0 @@
-../sidecar/job-log-rbac.yaml
