@@ -79,6 +79,7 @@ spec:
           ovs-vsctl --retry --no-wait init -- --may-exist add-br br-ex -- --may-exist add-port br-ex eth1 \
             -- set Open_vSwitch . external_ids:system-id="$NODE_NAME" external_ids:hostname="$NODE_NAME" \
             external_ids:ovn-encap-type=geneve external_ids:ovn-encap-ip="$HOST_IP" \
+            external_ids:ovn-remote-probe-interval=60000 \
             external_ids:ovn-bridge-mappings=physnet1:br-ex 'external_ids:ovn-remote="ssl:192.0.2.1:6642"'
           ip link set eth1 up
           exec ovn-controller --pidfile -p /tls/tls.key -c /tls/tls.crt -C /tls/ca.crt

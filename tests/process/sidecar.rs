@@ -313,9 +313,16 @@ fn documented_commands_run() {
 
     // The page shows the same agent as the example that runs on real nodes.
     let example: Value = serde_saphyr::from_str(&read_example("daemonset.yaml")).unwrap();
-    let mut agent = example["spec"]["template"]["spec"]["initContainers"][0].clone();
-    agent.as_object_mut().unwrap().remove("resources");
-    let snippet = &read_code_blocks("docs/sidecar.md", "yaml")[0];
-    let snippet: Value = serde_saphyr::from_str(snippet).unwrap();
-    assert_eq!(snippet["initContainers"][0], agent);
+    let pod = &example["spec"]["template"]["spec"];
+    let snippets = read_code_blocks("docs/sidecar.md", "yaml");
+    let [with_agent, with_hooks]: [Value; 2] =
+        [0, 1].map(|index| serde_saphyr::from_str(&snippets[index]).unwrap());
+    assert_eq!(with_agent["priorityClassName"], pod["priorityClassName"]);
+
+    // Only the resources differ: these must leave a user's Guaranteed pod in that class.
+    for (index, snippet) in [with_agent, with_hooks].iter().enumerate() {
+        let mut container = pod["initContainers"][index].clone();
+        container["resources"] = json!({"limits": {"cpu": "500m", "memory": "128Mi"}});
+        assert_eq!(snippet["initContainers"][0], container);
+    }
 }
