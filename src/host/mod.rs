@@ -14,6 +14,7 @@ pub mod node;
 pub mod node_lock;
 mod openflow;
 pub mod processes;
+pub mod reserve;
 pub mod state_dir;
 mod stop_request;
 pub(crate) mod tunnels;

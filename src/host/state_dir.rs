@@ -7,6 +7,7 @@
 //! | `DAEMON.lock` | | taken by `hook start`, and held until the daemon exits |
 //! | `DAEMON.stopping` | | held while the daemon's preStop hook runs |
 //! | `has-*`, `stop-*` | see `stop_request` | |
+//! | `reserve` | see `reserve` | |
 //! | `ready` | the latest pod whose agent became ready | |
 //! | `baseline` | what worked under that pod | |
 //! | `DAEMON.restart` | the phase of a warm restart | |
@@ -30,6 +31,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::daemon::Daemon;
+use super::reserve::write_with_reserve;
 
 /// How often to retry a lock.
 ///
@@ -44,6 +46,13 @@ pub struct LockError {
     action: &'static str,
     path: PathBuf,
     source: Error,
+}
+
+impl LockError {
+    /// Whether the file system has no space left, which the agent reports as a failed check.
+    pub fn is_storage_full(&self) -> bool {
+        self.source.kind() == ErrorKind::StorageFull
+    }
 }
 
 /// Returns a function that adds the action and the path to an I/O error.
@@ -224,9 +233,12 @@ pub(crate) fn read_state(path: &Path) -> Result<String, LockError> {
 /// Replaces a state file atomically.
 pub(crate) fn replace_state(path: &Path, text: &str) -> Result<(), LockError> {
     let temporary = path.with_added_extension("new");
-    fs::write(&temporary, text)
-        .and_then(|()| fs::rename(&temporary, path))
-        .map_err(io_error("write", path))
+    let result = write_with_reserve(&temporary, text).and_then(|()| fs::rename(&temporary, path));
+    if result.is_err() {
+        // Truncating it in the next attempt would raise an inotify event, and so cause another one.
+        let _ = fs::remove_file(&temporary);
+    }
+    result.map_err(io_error("write", path))
 }
 
 /// Reads a pod UID from a state file.
@@ -239,7 +251,7 @@ pub(crate) fn read_uid(path: &Path) -> Result<Option<PodUid>, LockError> {
 /// Writes a pod UID to a state file, or empties it. Writes in place, as the file may be locked.
 pub(crate) fn write_uid(path: &Path, pod: Option<&PodUid>) -> Result<(), LockError> {
     let text = pod.map(|pod| format!("{pod}\n")).unwrap_or_default();
-    fs::write(path, text).map_err(io_error("write", path))
+    write_with_reserve(path, &text).map_err(io_error("write", path))
 }
 
 #[cfg(test)]

@@ -77,7 +77,9 @@ impl StateDir {
             return;
         }
         let text = serde_json::json!(value).to_string();
-        if let Err(error) = replace_state(&self.file(name), &text) {
+        if let Err(error) = replace_state(&self.file(name), &text)
+            && !error.is_storage_full()
+        {
             tracing::warn!("{error}");
         }
     }

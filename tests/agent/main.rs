@@ -13,6 +13,7 @@ mod announcements;
 mod checks;
 mod failures;
 mod fixture;
+mod full_run_directory;
 mod gateway_flag;
 mod gateway_probe;
 mod health;

@@ -73,6 +73,13 @@ pub fn find_problems(database: &LocalDatabase, probes: &Probes) -> Vec<String> {
     problems.extend(find_small_mtu(database, probes));
     problems.extend(find_lacp_bonds(database));
     problems.extend(probes.openflow_error.clone());
+    if let Some(directory) = &probes.full_directory {
+        problems.push(format!(
+            "the file system of {} is full, so the next restart cannot save the flows: free some \
+             space on it",
+            directory.display()
+        ));
+    }
     if let Some(size) = probes.full_conntrack_size {
         problems.push(format!(
             "the conntrack table is nearly full, and the kernel drops new connections at {size} \

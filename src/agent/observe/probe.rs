@@ -1,6 +1,8 @@
 //! Probes the node's daemons through their control sockets.
 
 use std::convert::Infallible;
+use std::io::ErrorKind;
+use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
 
 use futures::future::join_all;
@@ -17,6 +19,7 @@ use super::host::{Address, read_addresses, read_conntrack, read_missing_modules}
 use super::workloads::Workloads;
 use crate::host::daemon::Daemon;
 use crate::host::node::LocalNode;
+use crate::host::reserve::fill_reserve;
 use crate::ovs::appctl::{AppctlError, ControllerUsage, OpenFlowCounts, fetch_openflow_counts};
 use crate::ovs::datapath::fetch_max_meters;
 use crate::ovs::rundir::RunDirs;
@@ -76,6 +79,8 @@ pub struct Probes {
     pub pending_tunnels: Vec<String>,
     /// Why the last restart of `ovs-vswitchd` lost OpenFlow rules of other programs.
     pub openflow_error: Option<String>,
+    /// The state directory, while its file system is nearly full.
+    pub full_directory: Option<PathBuf>,
     /// The result of [`read_addresses`].
     pub addresses: Vec<Address>,
     /// Open vSwitch kernel modules that are not loaded. Not all of them are needed.
@@ -104,6 +109,7 @@ impl Default for Probes {
             has_datapaths: None,
             pending_tunnels: Vec::new(),
             openflow_error: None,
+            full_directory: None,
             addresses: Vec::new(),
             missing_modules: Vec::new(),
             full_conntrack_size: None,
@@ -272,6 +278,9 @@ async fn query_meters(node: &LocalNode, view: &View, probes: &Probes) -> Option<
 
 async fn read_host_state(node: &LocalNode, probes: &mut Probes) {
     probes.openflow_error = node.read_openflow_error();
+    let directory = node.state_dir.path();
+    let is_full = fill_reserve(directory).is_err_and(|e| e.kind() == ErrorKind::StorageFull);
+    probes.full_directory = is_full.then(|| directory.to_owned());
     probes.addresses = read_addresses();
     probes.missing_modules = read_missing_modules();
 
