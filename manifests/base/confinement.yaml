@@ -73,14 +73,15 @@ spec:
       'imagePullSecrets', 'restartPolicy', 'terminationGracePeriodSeconds', 'tolerations',
       'activeDeadlineSeconds', 'dnsConfig', 'dnsPolicy', 'nodeSelector', 'preemptionPolicy',
       'priority', 'priorityClassName', 'schedulerName', 'schedulingGates', 'securityContext',
-      'serviceAccount', 'serviceAccountName', 'topologySpreadConstraints'])) +
+      'serviceAccount', 'serviceAccountName', 'topologySpreadConstraints'] +
+      (variables.createsJob ? ['nodeName'] : []))) +
       variables.pod.?affinity.orValue({}).filter(field, field != 'nodeAffinity') +
       variables.pod.?securityContext.orValue({}).filter(field, !(field in [
       'fsGroup', 'fsGroupChangePolicy', 'runAsGroup', 'runAsNonRoot', 'runAsUser',
       'seLinuxOptions', 'seccompProfile', 'supplementalGroups'])) +
       variables.container.filter(field, !(field in [
       'command', 'image', 'imagePullPolicy', 'name', 'resources', 'securityContext',
-      'resizePolicy', 'terminationMessagePath', 'terminationMessagePolicy'])) +
+      'env', 'resizePolicy', 'terminationMessagePath', 'terminationMessagePolicy'])) +
       (variables.createsJob ? variables.new.spec.filter(field, !(field in [
       'activeDeadlineSeconds', 'backoffLimit', 'completions', 'managedBy', 'parallelism',
       'template', 'ttlSecondsAfterFinished',
@@ -122,6 +123,13 @@ spec:
       variables.pod.?securityContext.?seLinuxOptions.orValue({}).all(field, field == 'level'))
     reason: Forbidden
     message: the controller's pods must run without privileges
+  # Gardener and others point every container at the API server, with variables that the kubelet sets
+  # anyway. Another variable could change what the program does, and `valueFrom` could read a Secret.
+  - expression: >-
+      !variables.hasPodSpec || variables.container.?env.orValue([]).all(variable,
+      variable.name.matches('^KUBERNETES_(SERVICE|PORT)(_[A-Z0-9_]+)?$') && !has(variable.valueFrom))
+    reason: Forbidden
+    message: the controller's pods may have no env, other than plain values for the address of the API server
   # Other resources are devices. The termination message is a writable file at any path.
   - expression: >-
       !variables.hasPodSpec || (['requests', 'limits'].all(field,

@@ -64,7 +64,6 @@ fn escalations() -> Vec<Change> {
         ("/volumes", volume("hostPath", json!({"path": "/"}))),
         ("/volumes", volume("secret", json!({"secretName": "s"}))),
         ("/volumes", volume("projected", token)),
-        ("/nodeName", json!("a")),
         ("/priorityClassName", json!("system-node-critical")),
         ("/runtimeClassName", json!("other")),
         ("/hostNetwork", json!(true)),
@@ -88,7 +87,9 @@ fn escalations() -> Vec<Change> {
 
 fn container_escalations() -> Vec<Change> {
     let secret = json!({"name": "s"});
-    let variable = json!({"name": "A", "valueFrom": {"secretKeyRef": {"name": "s", "key": "k"}}});
+    let source = json!({"secretKeyRef": {"name": "s", "key": "k"}});
+    let variable = json!({"name": "KUBERNETES_SERVICE_HOST", "valueFrom": source});
+    let loader = json!({"name": "LD_PRELOAD", "value": "/lib/other.so"});
     let shell = json!({"exec": {"command": ["sh"]}});
     let device = json!({"limits": {"example.com/device": "1"}});
     let unconfined = json!({"type": "Unconfined"});
@@ -114,6 +115,7 @@ fn container_escalations() -> Vec<Change> {
         ("/containers/0/command/2", json!("--flag")),
         ("/containers/0/args", json!(["more"])),
         ("/containers/0/env", json!([variable])),
+        ("/containers/0/env", json!([loader])),
         ("/containers/0/envFrom", json!([{"secretRef": secret}])),
         ("/containers/0/lifecycle", json!({"postStart": shell})),
         ("/containers/0/livenessProbe", shell),
@@ -138,6 +140,7 @@ fn pod_changes() -> Vec<Change> {
     vec![
         ("/spec/containers/0/image", json!("other")),
         ("/spec/imagePullSecrets", json!([{"name": "s"}])),
+        ("/spec/nodeName", json!("a")),
         ("/metadata/annotations", network),
         ("/metadata/labels/app", json!("database")),
         (
@@ -373,6 +376,9 @@ fn check_cluster_defaults(admin: &KubeApi, controller: &KubeApi, pod: &Value) {
     let mut pod = pod.clone();
     pod["spec"]["securityContext"] = context;
     pod["spec"]["nodeSelector"] = json!({"zone": "a"});
+    // As on Gardener.
+    let api_server = json!({"name": "KUBERNETES_SERVICE_HOST", "value": "api.shoot.example"});
+    pod["spec"]["containers"][0]["env"] = json!([api_server]);
     pod["spec"]["dnsConfig"] = json!({"options": [{"name": "ndots", "value": "1"}]});
     poll_until_true("the plugins to change the pod", DEFAULT_TIMEOUT, || {
         let stored = dry_run(controller, POD, &pod).unwrap();
