@@ -37,6 +37,9 @@ pub enum Progress {
     Done,
     /// Describes what the node is waiting for.
     Pending(String),
+    /// The node gets no further while this fault lasts. Its agent reports a repair only after some
+    /// seconds, so the command does not fail at once.
+    Faulty(String),
 }
 
 /// Compares a node with the `desired` state. `initial` is its state when the wait began.
@@ -64,6 +67,9 @@ pub fn check(
         return Ok(Progress::Done);
     }
     ensure_reachable(desired, view, initial)?;
+    if desired == DesiredState::Unparked && cannot_return(view) {
+        return Ok(Progress::Faulty(description));
+    }
 
     let is_blocked = reason == Some(Reason::MoveBlocked);
     if desired == DesiredState::Parked
@@ -135,10 +141,6 @@ fn ensure_reachable(desired: DesiredState, view: &NodeView, initial: &NodeView) 
         DesiredState::Unparked | DesiredState::Ready(Role::Gateway) if has_failed_return(view) => {
             bail!("node/{name}: {}", format_drain(&view.lifecycle()))
         }
-        DesiredState::Unparked if cannot_return(view) => bail!(
-            "node/{name}: {}. Its traffic returns without another unpark",
-            format_drain(&view.lifecycle())
-        ),
         _ => Ok(()),
     }
 }

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::pin::pin;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use futures::future::ready;
@@ -16,7 +16,7 @@ use kube::{Api, ResourceExt};
 use ovn_chassis_runtime::k8s::cache::CachedResource;
 use ovn_chassis_runtime::k8s::pods::{PodView, unreachable_agent};
 use ovn_chassis_runtime::k8s::{Decoded, KubeError};
-use ovn_chassis_runtime::ops::{Shutdown, format_error_chain};
+use ovn_chassis_runtime::ops::{PolicyTimer, Shutdown, format_error_chain};
 use serde_json::Value;
 use tokio::time::sleep;
 
@@ -27,6 +27,9 @@ use super::view::NodeView;
 
 /// How often a command reads what it does not watch.
 pub const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a fault must last before a command gives up. An agent reports that an uplink works again
+/// only after five seconds, and a new bond may have to negotiate first.
+const REPAIR_DELAY: PolicyTimer = PolicyTimer::new("REPAIR_DELAY", Duration::from_secs(15));
 
 /// Tracks a command that changes nodes.
 pub struct Runner {
@@ -202,6 +205,7 @@ impl Runner {
         let node = watch(cluster.nodes(), name);
         let mut node = pin!(node.filter_map(|event| ready(event.ok())));
         let mut awaits_pod = false;
+        let mut faulty_since = None;
 
         loop {
             let update = tokio::select! {
@@ -211,7 +215,7 @@ impl Runner {
                     view.node = node;
                     Ok(())
                 }
-                () = sleep(POLL_INTERVAL), if awaits_pod => Ok(()),
+                () = sleep(POLL_INTERVAL), if awaits_pod || faulty_since.is_some() => Ok(()),
                 else => bail!("node/{name}: the API server closed the watch"),
             };
             if let Err(error) = update {
@@ -232,7 +236,15 @@ impl Runner {
             if awaits_pod && let Some(cause) = self.find_unready_pod(view).await {
                 progress = Progress::Pending(cause);
             }
+            let since = faulty_since.take().unwrap_or_else(Instant::now);
             match progress {
+                Progress::Faulty(message) if since.elapsed() >= REPAIR_DELAY.get() => {
+                    bail!("node/{name}: {message}. Its traffic returns without another unpark")
+                }
+                Progress::Faulty(message) => {
+                    faulty_since = Some(since);
+                    self.report_progress(name, &message);
+                }
                 Progress::Pending(message) => self.report_progress(name, &message),
                 Progress::Done => return Ok(()),
             }

@@ -21,6 +21,7 @@ pub fn spawn(world: &World, args: &str) -> Child {
         .args(args.split(' '))
         .env("KUBECONFIG", &world.control_plane.admin_kubeconfig)
         .env("RUST_BACKTRACE", "1")
+        .envs(world.timers.iter().map(|timer| timer.variable()))
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()

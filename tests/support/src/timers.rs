@@ -48,7 +48,7 @@ pub const HEARTBEATS: [Timer; 2] = [
 pub const LAST_REPLICA_TIMEOUT: Timer = Timer::new("LAST_REPLICA_TIMEOUT", 500);
 
 /// The timers of a new [`World`](crate::world::World).
-pub const SHORT_TIMERS: [Timer; 15] = [
+pub const SHORT_TIMERS: [Timer; 16] = [
     // The controller
     UNPARK_DELAY,
     // Many tests stop an agent, and report on its behalf.
@@ -67,4 +67,6 @@ pub const SHORT_TIMERS: [Timer; 15] = [
     Timer::new("PROBLEM_REPORT_DELAY", 2000),
     Timer::new("SOUTHBOUND_CHECK_INTERVAL", 2000),
     Timer::new("WORKLOAD_COUNT_INTERVAL", 2000),
+    // The CLI
+    Timer::new("REPAIR_DELAY", 5000),
 ];
