@@ -42,6 +42,7 @@ tests:
   - {alertname: OVNChassisRolloutFailed, eval_time: 80m}
   - {alertname: OVNChassisRolloutBlocked, eval_time: 80m}
   - {alertname: OVNChassisRemovalBlocked, eval_time: 80m}
+  - {alertname: OVNChassisMaintenanceUnsafe, eval_time: 80m}
   - {alertname: OVNChassisDatabaseUnreachable, eval_time: 33m}
   - {alertname: OVNChassisCertificateExpiring, eval_time: 80m}
   - {alertname: OVNChassisRowsReturned, eval_time: 80m}
@@ -70,7 +71,15 @@ tests:
   - {series: 'ovn_chassis_controller_rollout_failed{namespace="n", chassis="c", revision="r", change="spec.encapType", failed_node="a", symptom="no tunnels"}', values: 1x10}
   - {series: 'ovn_chassis_controller_condition{namespace="n", chassis="d", condition="RolloutReady", reason="NetworkInUse"}', values: 0x10}
   - {series: 'ovn_chassis_controller_condition{namespace="n", chassis="e", condition="NodesReady", reason="RemovalBlocked"}', values: 0x10}
+  - {series: 'ovn_chassis_controller_condition{namespace="n", chassis="f", condition="GatewaysReady", reason="TransferUnavailable"}', values: 0x20}
   alert_rule_test:
+  - alertname: OVNChassisMaintenanceUnsafe
+    eval_time: 16m
+    exp_alerts:
+    - exp_labels: {severity: warning, namespace: "n", chassis: f}
+      exp_annotations:
+        summary: Maintenance of a gateway of OVNChassis n/f would be blocked, or would lose traffic
+        runbook: docs/troubleshooting.md#maintenance-is-not-safe
   - alertname: OVNChassisRemovalBlocked
     eval_time: 6m
     exp_alerts:

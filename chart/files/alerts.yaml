@@ -109,6 +109,13 @@ groups:
     annotations:
       summary: OVNChassis {{ $labels.namespace }}/{{ $labels.chassis }} keeps nodes in use that it no longer selects
       runbook: docs/drain.md#when-a-removal-is-blocked
+  - alert: OVNChassisMaintenanceUnsafe
+    expr: min by (namespace, chassis) (ovn_chassis_controller_condition{condition="GatewaysReady", reason=~"TransferUnavailable|DrainBlockerMissing"}) == 0
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: Maintenance of a gateway of OVNChassis {{ $labels.namespace }}/{{ $labels.chassis }} would be blocked, or would lose traffic
+      runbook: docs/troubleshooting.md#maintenance-is-not-safe
   - alert: OVNChassisDatabaseUnreachable
     expr: |
       max by (namespace, chassis, database) (ovn_chassis_controller_database_connected) == 0

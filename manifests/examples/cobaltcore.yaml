@@ -29,8 +29,3 @@ spec:
     # interface: eth1
     # The upstream router. A gateway that gets no answer from it loses its ports to one that does.
     # probe: {address: 203.0.113.1}
-  drain:
-    # `kubectl drain` moves the gateway ports off the node, and waits for them.
-    onCordon: MoveGateways
-    # Keeps NAT connections alive when gateway ports move. Allow TCP 9479 between the gateways.
-    transferConnections: true

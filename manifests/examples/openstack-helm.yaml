@@ -41,8 +41,3 @@ spec:
     podLabels:
       application: ovn
       component: ovn-controller
-  drain:
-    # `kubectl drain` moves the gateway ports off the node, and waits for them.
-    onCordon: MoveGateways
-    # Keeps NAT connections alive when gateway ports move. Allow TCP 9479 between the gateways.
-    transferConnections: true

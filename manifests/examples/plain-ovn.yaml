@@ -32,8 +32,3 @@ spec:
   # If the hosts already keep conf.db outside /var/lib/openvswitch, set this now. It is immutable:
   # ovs:
   #   databaseDirectory: /etc/openvswitch
-  drain:
-    # `kubectl drain` moves the gateway ports off the node, and waits for them.
-    onCordon: MoveGateways
-    # Keeps NAT connections alive when gateway ports move. Allow TCP 9479 between the gateways.
-    transferConnections: true

@@ -28,8 +28,3 @@ spec:
   # A certificate that grants access to the Southbound database only. By default, the nodes use the
   # central's certificate (see docs/operator/security.md).
   # nodeClientSecretName: ovn-node-client
-  drain:
-    # `kubectl drain` moves the gateway ports off the node, and waits for them.
-    onCordon: MoveGateways
-    # Keeps NAT connections alive when gateway ports move. Allow TCP 9479 between the gateways.
-    transferConnections: true

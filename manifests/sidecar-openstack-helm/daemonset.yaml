@@ -30,7 +30,8 @@ spec:
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
         - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
         - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
-        # NET_ADMIN is only for spec.drain.transferConnections.
+        - {name: HOST_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
+        # NET_ADMIN lets a gateway transfer connections, and NET_RAW lets it probe.
         securityContext: {runAsUser: 0, capabilities: {drop: [ALL], add: [DAC_OVERRIDE, NET_ADMIN, NET_RAW]}}
         resources: {requests: {cpu: 100m, memory: 16Mi}}
         volumeMounts:

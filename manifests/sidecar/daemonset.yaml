@@ -14,8 +14,12 @@ spec:
     metadata:
       labels: {app: chassis, ovn.openstack.c5c3.io/agent: external}
     spec:
-      # The same as spec.nodeSelector of the OVNChassis.
-      nodeSelector: {openstack.c5c3.io/chassis: "true"}
+      # The controller puts this label on the nodes of the OVNChassis, until they have been drained.
+      affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+            - matchExpressions: [{key: ovn.openstack.c5c3.io/chassis-owner, operator: Exists}]
       serviceAccountName: chassis
       hostNetwork: true
       securityContext: {runAsUser: 0}
@@ -32,9 +36,11 @@ spec:
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
         - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
         - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
+        - {name: HOST_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
+        - {name: POD_REVISION, valueFrom: {fieldRef: {fieldPath: "metadata.labels['controller-revision-hash']"}}}
         # Stops a rollout at the first node that does not work.
         readinessProbe: {httpGet: {path: /readyz, port: 9478}, periodSeconds: 5, failureThreshold: 60}
-        # NET_ADMIN is only for spec.drain.transferConnections.
+        # NET_ADMIN lets a gateway transfer connections, and NET_RAW lets it probe.
         securityContext: {runAsUser: 0, capabilities: {drop: [ALL], add: [DAC_OVERRIDE, NET_ADMIN, NET_RAW]}}
         resources: {requests: {cpu: 100m, memory: 16Mi}}
         volumeMounts:
@@ -96,4 +102,5 @@ spec:
       - {name: run-agent, hostPath: {path: /run/ovn-chassis}}
       - {name: hooks, emptyDir: {}}
       - {name: database, hostPath: {path: /var/lib/openvswitch}}
-      - {name: tls, secret: {secretName: ovn-client}}
+      # Not the controller's certificate, which also opens the Northbound database.
+      - {name: tls, secret: {secretName: ovn-node-client}}

@@ -17,14 +17,5 @@ spec:
   gateway:
     nodeSelector:
       openstack.c5c3.io/gateway: "true"
-  # The networks whose failure moves a gateway's ports to another one.
-  bridgeMappings:
-  - physicalNetwork: physnet1
-    bridge: br-ex
-    # The upstream router. A gateway that gets no answer from it loses its ports to one that does.
-    # probe: {address: 203.0.113.1}
-  drain:
-    # `kubectl drain` moves the gateway ports off the node, and waits for them.
-    onCordon: MoveGateways
-    # Keeps NAT connections alive when gateway ports move. Allow TCP 9479 between the gateways.
-    transferConnections: true
+  # To also detect a failure behind a working link, let the gateways probe the upstream router:
+  # bridgeMappings: [{physicalNetwork: physnet1, bridge: br-ex, probe: {address: 203.0.113.1}}]

@@ -1,6 +1,6 @@
 //! Command-line flags and environment variables of the agent.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroU16;
 use std::path::PathBuf;
 
@@ -8,6 +8,8 @@ use ovn_chassis_api::names::DEFAULT_DATABASE_DIRECTORY;
 
 use crate::host::state_dir::PodUid;
 use crate::ovs::rundir::RunDirs;
+
+const METRICS_PORT: u16 = 9478;
 
 /// Sets enable-chassis-as-gw in this node's Open vSwitch database, and reports the node's status.
 ///
@@ -26,7 +28,8 @@ pub struct AgentArgs {
     /// Namespace of the OVNChassisNode and of the agent's pod
     #[arg(long, env = "POD_NAMESPACE", value_name = "NAMESPACE")]
     pub(super) namespace: String,
-    /// Tunnel endpoint address, unless the OVNChassisNode specifies one
+    /// The node's address, for --metrics-addr; with --operator, also the tunnel endpoint unless the
+    /// OVNChassisNode specifies one
     #[arg(
         long,
         env = "HOST_IP",
@@ -38,6 +41,10 @@ pub struct AgentArgs {
     /// This pod's metadata.uid
     #[arg(long, env = "POD_UID", value_name = "UID")]
     pub(crate) pod_uid: PodUid,
+    /// This pod's label controller-revision-hash; after a reboot, a pod is held back only if that
+    /// has changed, or else its UID
+    #[arg(long, env = "POD_REVISION", value_name = "HASH")]
+    pod_revision: Option<String>,
     /// Directory with the sockets and PID files of Open vSwitch
     #[arg(
         long,
@@ -66,14 +73,10 @@ pub struct AgentArgs {
         value_name = "DIR"
     )]
     pub(crate) run_dir: PathBuf,
-    /// Address on which the active pod serves /healthz, /readyz and /metrics
-    #[arg(
-        long,
-        env = "OVN_CHASSIS_AGENT_METRICS_ADDR",
-        default_value = "[::]:9478",
-        value_name = "IP:PORT"
-    )]
-    pub(super) metrics_addr: SocketAddr,
+    /// Address on which the active pod serves /healthz, /readyz and /metrics; if unset, port 9478
+    /// of HOST_IP, or else of the Node's InternalIP
+    #[arg(long, env = "OVN_CHASSIS_AGENT_METRICS_ADDR", value_name = "IP:PORT")]
+    metrics_addr: Option<SocketAddr>,
     /// TCP port on which a gateway sends connections to its successors
     /// (spec.drain.transferConnections)
     #[arg(
@@ -86,6 +89,20 @@ pub struct AgentArgs {
 }
 
 impl AgentArgs {
+    /// Returns a name for the template of this pod. A missing label is an empty variable.
+    pub(super) fn template(&self) -> String {
+        let revision = self.pod_revision.clone().filter(|hash| !hash.is_empty());
+        revision.unwrap_or_else(|| self.pod_uid.to_string())
+    }
+
+    /// Returns where to serve health and metrics, once that is known. A gateway has addresses on
+    /// external networks too, so the default is never a wildcard.
+    pub(super) fn metrics_address(&self, node_ip: Option<IpAddr>) -> Option<SocketAddr> {
+        let ip = self.encap_ip.parse().ok().or(node_ip);
+        let default = ip.map(|ip| SocketAddr::new(ip, METRICS_PORT));
+        self.metrics_addr.or(default)
+    }
+
     pub(super) fn dirs(&self) -> RunDirs {
         let database = self
             .db_dir

@@ -30,16 +30,18 @@ mod sync_requests;
 mod transfers;
 
 use std::convert::Infallible;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context;
 use baseline::readiness::Readiness;
 use configurator::Configurator;
+use futures::future::OptionFuture;
 use metrics::AgentMetrics;
 use ovn_chassis_runtime::k8s::connect;
 use ovn_chassis_runtime::ops::{Health, Metrics, Shutdown, format_error_chain, http, one_thread};
+use tokio::sync::watch;
 
 use crate::host::changes::Changes;
 use crate::host::node::LocalNode;
@@ -73,8 +75,8 @@ async fn run_forever<C: Configurator>(args: &AgentArgs) -> anyhow::Result<Infall
     let node_lock = C::node_lock(args, &node);
     let changes = Changes::watch(&node.state_dir);
     let health = Health::default();
-    let mut readiness =
-        (!args.operator).then(|| Readiness::new(&node.state_dir, &args.pod_uid, &health));
+    let mut readiness = (!args.operator)
+        .then(|| Readiness::new(&node.state_dir, &args.pod_uid, args.template(), &health));
     let metrics = Metrics::default();
     let agent_metrics = AgentMetrics::register(&metrics);
 
@@ -88,15 +90,23 @@ async fn run_forever<C: Configurator>(args: &AgentArgs) -> anyhow::Result<Infall
         let client = connect().await?;
 
         let readiness = readiness.as_mut();
-        let reconciler =
-            reconcile::run::<C>(args, client, &node, &node_lock, readiness, &agent_metrics);
+        let (publish_ip, node_ip) = watch::channel(None);
+        let reconciler = reconcile::run::<C>(
+            args,
+            client,
+            &node,
+            &node_lock,
+            readiness,
+            &agent_metrics,
+            publish_ip,
+        );
         tokio::select! {
             result = reconciler => match result? {},
             result = wait_for_lock_loss(&node_lock, &changes) => {
                 result?;
                 tracing::info!("node {}: lost the node lock", args.node_name);
             }
-            never = serve(args.metrics_addr, &health, &metrics) => match never {},
+            never = serve(args, node_ip, &health, &metrics) => match never {},
         }
     }
 }
@@ -108,8 +118,26 @@ async fn wait_for_lock_loss(node_lock: &NodeLock, changes: &Changes) -> Result<(
     Ok(())
 }
 
-/// Serves health and metrics. Retries in the background while the port is in use.
-async fn serve(address: SocketAddr, health: &Health, metrics: &Metrics) -> Infallible {
+/// Serves health and metrics on the node's current address.
+async fn serve(
+    args: &AgentArgs,
+    mut node_ip: watch::Receiver<Option<IpAddr>>,
+    health: &Health,
+    metrics: &Metrics,
+) -> Infallible {
+    loop {
+        let address = args.metrics_address(*node_ip.borrow_and_update());
+        let server = OptionFuture::from(address.map(|at| serve_at(at, health, metrics)));
+        tokio::select! {
+            Some(never) = server => match never {},
+            Ok(_) = node_ip.wait_for(|ip| args.metrics_address(*ip) != address) => {}
+            else => return std::future::pending().await,
+        }
+    }
+}
+
+/// Retries in the background while the port is in use.
+async fn serve_at(address: SocketAddr, health: &Health, metrics: &Metrics) -> Infallible {
     let mut has_warned = false;
     loop {
         match http::bind(address).await {

@@ -216,6 +216,10 @@ pub fn describe_moves(view: &NodeView, all: &[NodeView]) -> Vec<String> {
             line.push_str(", which is also drained; disconnected if no other gateway is left: ");
             line.push_str(&format_name_list(&group.ports));
         }
+        let failure = view.lifecycle().placement.transfer_failure;
+        if let Some(failure) = failure.filter(|failure| failure.destination == *successor) {
+            line.push_str(&format!(", without their connections ({failure})"));
+        }
         lines.push(line);
     }
     lines

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::process::Command;
 use std::time::Duration;
 
+use rstest::rstest;
 use serde_json::json;
 
 use crate::fixture::{Fixture, NODE};
 use test_support::daemon::run;
+use test_support::kube_api::OVN_CHASSIS_NODE;
 use test_support::poll_until;
 use test_support::world::DEFAULT_TIMEOUT;
 
@@ -30,6 +32,37 @@ fn scrape(fixture: &Fixture) -> Samples {
         .filter_map(|line| line.strip_prefix("ovn_chassis_agent_")?.rsplit_once(' '))
         .map(|(series, value)| (series.replace("{}", ""), value.parse().unwrap()))
         .collect()
+}
+
+/// A gateway has addresses on external networks too.
+#[rstest]
+#[case::variable(Some("127.67.0.1"), "127.67.0.2", "127.67.0.1")]
+#[case::node(None, "127.67.1.2", "127.67.1.2")]
+fn listens_on_the_address_of_the_node_only(
+    #[case] host_ip: Option<&str>,
+    #[case] node_ip: &str,
+    #[case] expected: &str,
+) {
+    let world = Fixture::new("agent-address").world;
+    let spec = json!({"chassisName": "c", "nodeName": NODE, "external": true, "nodeIP": node_ip});
+    let object = json!({"metadata": {"name": NODE}, "spec": spec});
+    world
+        .kube
+        .create(OVN_CHASSIS_NODE, &world.namespace, object);
+
+    let mut command = world.agent_command(&world.ensure_pod(NODE));
+    let flag = command.arguments.iter().position(|a| a == "--metrics-addr");
+    command.arguments.drain(flag.unwrap()..=flag.unwrap() + 1);
+    let agent = command.env("HOST_IP", host_ip.unwrap_or_default()).start();
+
+    let process = format!("pid={},", agent.pid().unwrap());
+    poll_until("the listener", DEFAULT_TIMEOUT, || {
+        let sockets = run(Command::new("ss").arg("-Hltnp"), DEFAULT_TIMEOUT).unwrap();
+        let own = sockets.lines().filter(|line| line.contains(&process));
+        let own = Vec::from_iter(own.filter_map(|line| line.split_whitespace().nth(3)));
+        let is_expected = own == [format!("{expected}:9478")];
+        is_expected.then_some(()).ok_or(format!("{own:?}"))
+    });
 }
 
 #[track_caller]

@@ -8,7 +8,7 @@ use test_support::daemon::{read_cpu_seconds, run};
 use test_support::kube_api::OVN_CHASSIS_NODE;
 use test_support::sidecar::system_id;
 use test_support::world::{DEFAULT_TIMEOUT, World};
-use test_support::{poll_steadily_until, poll_until_true};
+use test_support::{poll_steadily_until, poll_until, poll_until_true};
 
 use crate::fixture::{Fixture, NODE};
 
@@ -135,6 +135,48 @@ impl Gateways {
         })
     }
 
+    /// Lets the gateway `index` check the other one.
+    fn assign_check(&self, index: usize) {
+        let peer = 1 - index;
+        let endpoint = self.status(peer)["transferEndpoint"].take();
+        let check = json!({
+            "id": "check",
+            "address": format!("{}:{}", self.ip(peer), endpoint["port"]),
+            "fingerprint": endpoint["fingerprint"],
+        });
+        let status = json!({"lifecycle": {"transferChecks": [check]}});
+        self.world.merge_node_status(NODES[index], status);
+    }
+
+    #[track_caller]
+    fn wait_for_check(&self, index: usize, problem: Value) {
+        poll_until("the result of the check", DEFAULT_TIMEOUT, || {
+            let failures = self.status(index)["failedTransferChecks"].take();
+            let is_reported = failures[0]["problem"] == problem;
+            is_reported.then_some(()).ok_or(failures)
+        });
+    }
+
+    /// Returns how many connections the first gateway reports for a router.
+    fn count(&self, router: &str) -> Value {
+        let count = json!({
+            "id": router,
+            "moveOf": "id-a",
+            "action": "Count",
+            "timeoutSeconds": 60,
+            "address": "",
+            "fingerprint": "",
+            "routers": [router],
+        });
+        let status = json!({"lifecycle": {"transfers": [count]}});
+        self.world.merge_node_status(NODE, status);
+        poll_until("the count", DEFAULT_TIMEOUT, || {
+            let result = self.status(0)["transferResults"][0].clone();
+            let missed = result["missed"].clone();
+            (result["id"] == router).then_some(missed).ok_or(result)
+        })
+    }
+
     fn is_listening(&self) -> bool {
         !sh(&format!("ss -Hltn src {}", self.ip(0)))
             .trim()
@@ -231,6 +273,43 @@ fn duration_and_memory() {
         println!("{result}: {duration:.2?}, peak of source and destination: {peaks:?} kB");
         assert_eq!(result["transferred"], ENTRIES);
     }
+}
+
+#[test]
+fn check_reports_a_fault_and_its_repair() {
+    let gateways = Gateways::start("agent-check", 6);
+    gateways.assign_check(1);
+    gateways.wait_for_check(1, json!("Unreachable"));
+
+    gateways.assign_check(0);
+    gateways.wait_for_check(1, Value::Null);
+    // The check must not delay a transfer, or use it up.
+    gateways.seed(gateways.zones(0)[0], 3);
+    assert_eq!(gateways.transfer("real", "Replace")["transferred"], 3);
+
+    let source = gateways.world.node(NODE);
+    source.vsctl(&["set", "Bridge", "br-int", "datapath_type=netdev"]);
+    for index in [0, 1] {
+        gateways.wait_for_check(index, json!("ConntrackUnavailable"));
+    }
+}
+
+#[test]
+fn count_covers_the_zones_of_its_routers() {
+    let gateways = Gateways::start("agent-count", 7);
+    let zones = gateways.zones(1).map(|zone| zone.to_string());
+    gateways.world.node(NODE).vsctl(&[
+        "set",
+        "Bridge",
+        "br-int",
+        &format!("external_ids:ct-zone-idle_snat={}", zones[0]),
+        &format!("external_ids:ct-zone-idle_dnat={}", zones[1]),
+    ]);
+    gateways.seed(gateways.zones(0)[0], 3);
+
+    assert_eq!(gateways.count("lr0"), 3);
+    assert_eq!(gateways.count("idle"), 0);
+    assert_eq!(gateways.count("unnamed"), 3, "any zone may be its own");
 }
 
 /// The entries are in zones that do not move. `nf_conntrack_max` limits their number.

@@ -5,6 +5,9 @@
 source "$BATS_TEST_DIRNAME/sidecar.bash"
 source "$BATS_TEST_DIRNAME/guide.bash"
 
+# The OVNChassis has nothing but databases, pods and selectors.
+EXAMPLE_FILTER=/probe:/d
+
 setup_file() { deploy_for_guide; }
 
 @test "rollout of the sidecar example keeps traffic flowing" {

@@ -184,10 +184,10 @@ fn failed_switch_then_unclaimed_return() {
     run.wait_for("convergence", invariants::check_converged);
 }
 
-/// Rule 5 of docs/failover.md. The port is down for longer than the invariants otherwise allow.
+/// The invariants limit the outage.
 #[test]
 #[ignore = "takes minutes: run `make test-full`"]
-fn failed_probe_waits_for_the_hold_down() {
+fn failed_probe_does_not_wait_for_a_long_hold_down() {
     let mut run = Run::start(None);
 
     // The hold-down time grows to two minutes.
@@ -200,13 +200,6 @@ fn failed_probe_waits_for_the_hold_down() {
 
     run.perform(Action::Fail("chaos-a", Fault::Switch, CONVERGENCE_TIMEOUT));
     wait_for_parking(&mut run, "chaos-a", "Failure");
-    run.wait_for("the end of the hold-down time", |snapshot| {
-        if !snapshot.nodes["chaos-b"].is_in_hold_down {
-            return Ok(());
-        }
-        assert_eq!(snapshot.ports["port-0"].bound_to, Some("chaos-a"));
-        anyhow::bail!("it is still running")
-    });
     wait_for_host(&mut run, Some("chaos-b"));
 }
 

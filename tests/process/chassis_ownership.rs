@@ -53,6 +53,7 @@ fn job_node(job: &Value) -> &str {
 fn job_name_collision_is_harmless() {
     let [first, second] = find_colliding_names();
     let world = world_with_gateways("collision", &[&first, &second]);
+    world.let_last_gateway_leave();
     let first_id = world.recorded_system_id(&first);
     let second_id = world.recorded_system_id(&second);
     world.seed_gateway_ports("lr0", 2, &[(&first_id, 2), (&second_id, 1)]);
@@ -110,7 +111,7 @@ fn assert_takeover(world: &World, namespace: &str) {
     let first_label = world.owner_label(SHARED_NODE).unwrap();
     world.seed_gateway_ports("lr0", 2, &[(&id, 2)]);
 
-    let spec = World::chassis_spec(&json!({"drain": {"transferConnections": true}}));
+    let spec = World::chassis_spec(&json!({"drain": {"transferConnections": false}}));
     let second = json!({"metadata": {"name": "second"}, "spec": spec});
     kube.create(OVN_CHASSIS, namespace, second);
     let owner = format!("{}/{}", world.namespace, world.chassis);
@@ -131,7 +132,7 @@ fn assert_takeover(world: &World, namespace: &str) {
     assert!(second["status"]["nodes"].is_null(), "{}", second["status"]);
     assert_eq!(world.owner_label(SHARED_NODE), Some(first_label));
     let chassis_node = world.chassis_node(SHARED_NODE).unwrap();
-    assert_eq!(chassis_node["spec"]["transferConnections"], Value::Null);
+    assert_eq!(chassis_node["spec"]["transferConnections"], true);
     assert_eq!(world.central.gateway_rows().len(), 2);
     if namespace != world.namespace {
         assert_eq!(kube.get(OVN_CHASSIS_NODE, namespace, SHARED_NODE), None);
@@ -178,8 +179,8 @@ fn orphan_policy_keeps_rows() {
     delete_chassis(&world);
     wait_for_chassis_deletion(&world);
 
-    // The controller removes its own label, but not the user's.
-    assert_eq!(world.owner_label(node), None);
+    // A DaemonSet may select either label, so both stay.
+    assert!(world.owner_label(node).is_some());
     let object = world.kube.get(NODE, "", node).unwrap();
     assert_eq!(object["metadata"]["labels"][CHASSIS_LABEL], "true");
     assert_eq!(world.central.chassis_names(), [id]);

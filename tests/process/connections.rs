@@ -6,12 +6,12 @@ use test_support::kube_api::NODE;
 use test_support::world::{DEFAULT_TIMEOUT, World};
 use test_support::{poll_until, poll_until_true};
 
-use crate::cli::{assert_exit, spawn_in_namespace};
+use crate::cli::{assert_command, assert_exit, spawn_in_namespace};
 use crate::cordon::wait_for_phase;
 use crate::docs_examples::{adapt_block, prepare_home, read_code_blocks, run_script};
 use crate::failover::gateways;
 use crate::gateways::{VACATED_SETTLE_PERIOD, patch_spec, wait_for_message};
-use crate::make_before_break::{move_ports, priorities};
+use crate::make_before_break::{move_ports, priorities, wait_lowered};
 use crate::monitoring::scrape;
 
 const NODES: [&str; 2] = ["transfer-a", "transfer-b"];
@@ -40,20 +40,62 @@ fn show_result(world: &World) -> String {
     run_script(world, &script.replace("openstack", &world.namespace)).unwrap()
 }
 
-#[test]
-fn move_waits_for_both_passes_and_reports_them() {
-    let (world, [a, b]) = gateways("transfer", NODES);
-    patch_spec(&world, json!({"drain": {"transferConnections": true}}));
+/// Returns the ID of the check that the two gateways then get.
+fn offer_transfers(world: &World) -> Value {
     for (node, ip) in NODES.into_iter().zip(["192.0.2.1", "2001:db8::2"]) {
         let addresses = json!({"addresses": [{"type": "InternalIP", "address": ip}]});
         world.kube.merge_status(NODE, "", node, addresses);
-        let endpoint = json!({"transferEndpoint": {"port": 9479, "fingerprint": node}});
-        world.merge_node_status(node, endpoint);
-        poll_until_true("the spec", DEFAULT_TIMEOUT, || {
-            let spec = world.chassis_node(node).unwrap()["spec"].take();
-            spec["nodeIP"] == ip && spec["transferConnections"] == true
-        });
+        let endpoint = json!({"port": 9479, "fingerprint": node, "runsChecks": true});
+        world.merge_node_status(node, json!({"transferEndpoint": endpoint}));
     }
+    poll_until("the check", DEFAULT_TIMEOUT, || {
+        let [a, b] = NODES.map(|node| {
+            let lifecycle = &world.chassis_node(node).unwrap()["status"]["lifecycle"];
+            lifecycle["transferChecks"][0]["id"].clone()
+        });
+        (a.is_string() && a == b).then_some(a).ok_or(b)
+    })
+}
+
+#[test]
+fn failed_check_shows_in_status_and_blocks_a_park() {
+    let (world, [a, _]) = gateways("firewall", NODES);
+    let failure =
+        json!({"id": offer_transfers(&world), "transferred": 0, "problem": "Unreachable"});
+    world.merge_node_status(NODES[1], json!({"failedTransferChecks": [failure]}));
+
+    let cause = "Unreachable from transfer-a to transfer-b: allow TCP";
+    let advice = [cause, "spec.drain.transferConnections"];
+    world.wait_condition_message("GatewaysReady", "False", "TransferUnavailable", &advice);
+    assert_command(&world, "status", 1, &advice);
+    wait_for_message(&world, NODES[0], &["gatewayPorts"]);
+    let preview = ["without their connections", cause];
+    assert_command(&world, "drain transfer-a --dry-run", 0, &preview);
+
+    let park = spawn_in_namespace(&world, "park transfer-a");
+    let count = poll_until("the count", DEFAULT_TIMEOUT, || {
+        let transfer = first_transfer(&world, NODES[0]);
+        match transfer["action"] == "Count" {
+            true => Ok(json!({"id": transfer["id"], "transferred": 0, "missed": 7})),
+            false => Err(transfer),
+        }
+    });
+    world.merge_node_status(NODES[0], json!({"transferResults": [count]}));
+    assert_exit(
+        park,
+        3,
+        &["7 connections cannot be copied", cause, "--force"],
+    );
+    assert_eq!(priorities(&world, &a), [9]);
+
+    patch_spec(&world, json!({"drain": {"transferConnections": false}}));
+    wait_lowered(&world, &a);
+}
+
+#[test]
+fn move_waits_for_both_passes_and_reports_them() {
+    let (world, [a, b]) = gateways("transfer", NODES);
+    offer_transfers(&world);
     let report = |result| world.merge_node_status(NODES[1], json!({"transferResults": [result]}));
 
     let park = spawn_in_namespace(&world, "park transfer-a");

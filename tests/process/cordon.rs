@@ -116,8 +116,7 @@ pub fn gateway_pair_in(
 
 #[test]
 fn cordon_moves_traffic_and_back() {
-    let drain = json!({"onCordon": "MoveGateways"});
-    let (mut world, [a, b]) = gateway_pair("cordon", ["cordon-a", "cordon-b"], drain);
+    let (mut world, [a, b]) = gateway_pair("cordon", ["cordon-a", "cordon-b"], json!({}));
 
     set_cordoned(&world, "cordon-a", true);
     wait_lowered(&world, &a);
@@ -155,8 +154,7 @@ fn cordon_moves_traffic_and_back() {
 
 #[test]
 fn cordoned_successor_gets_no_ports() {
-    let drain = json!({"onCordon": "MoveGateways"});
-    let (mut world, [a, b]) = gateway_pair("cordon-both", ["both-a", "both-b"], drain);
+    let (mut world, [a, b]) = gateway_pair("cordon-both", ["both-a", "both-b"], json!({}));
     set_cordoned(&world, "both-b", true);
     wait_for_reason(&world, "both-b", "Parked", "Parked");
 
@@ -176,6 +174,20 @@ fn cordoned_successor_gets_no_ports() {
     set_cordoned(&world, "both-b", false);
     world.make_healthy("both-b");
     wait_lowered(&world, &a);
+}
+
+#[test]
+fn last_gateway_of_a_port_stays_while_there_is_another_gateway_node() {
+    let (world, [a, _]) = gateway_pair("last", ["last-a", "last-b"], json!({}));
+    world.seed_gateway_ports("lr1", 1, &[(&a, 9)]);
+
+    world.label("last-a", &[(GATEWAY_LABEL, None)]);
+    let message = wait_for_reason(&world, "last-a", "Active", "LastGateway");
+    assert!(message.contains("lr1-p0"), "{message}");
+    assert_eq!(priorities(&world, &a), [9, 9]);
+
+    world.kube.delete(NODE, "", "last-b");
+    world.wait_evacuated("last-a");
 }
 
 #[test]

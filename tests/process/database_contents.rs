@@ -208,6 +208,7 @@ fn removal_deletes_only_own_rows() {
     let mut world = World::ready("contents", topology, &nodes, &nodes);
     let [a, b] = nodes.map(|node| world.recorded_system_id(node));
     world.keep_pods();
+    world.let_last_gateway_leave();
 
     for node in world.nodes.values_mut() {
         node.start_ovn_controller(&world.central);

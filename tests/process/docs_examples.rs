@@ -320,8 +320,7 @@ fn every_page_is_tested() {
 fn spec_snippets_are_valid() {
     let world = World::with_guide_names(Topology::default().without_northd());
     world.create_chassis(json!({}));
-    let pages = ["docs/drain.md", "docs/failover.md"];
-    check_spec_snippets(&world, &pages);
+    check_spec_snippets(&world, &["docs/failover.md"]);
 }
 
 /// Asserts that the API server accepts each snippet of `pages` as a patch of the OVNChassis.

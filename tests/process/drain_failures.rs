@@ -252,6 +252,7 @@ fn failed_job_blocks_no_other_drain() {
     let nodes = ["isolated-a", "isolated-b"];
     let [stuck, healthy] = nodes;
     let mut world = start_gateways("isolated", &nodes, "4", &[]);
+    world.let_last_gateway_leave();
     for node in nodes {
         let id = world.recorded_system_id(node);
         world.seed_gateway_ports(&format!("lr-{node}"), 2, &[(&id, 2)]);

@@ -7,7 +7,7 @@ use rstest::rstest;
 use serde_json::json;
 use test_support::central::Topology;
 use test_support::daemon::run;
-use test_support::world::{DEFAULT_TIMEOUT, World, hash8};
+use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World, hash8};
 use test_support::{binaries, poll_until, poll_until_true};
 
 use crate::gateways::has_gateway_flag;
@@ -198,4 +198,36 @@ fn retries_a_failed_job() {
     run_step(&world, RETRY);
     assert_last_line(&world, SHOW_GATEWAY_STATUS, "[true ]");
     assert!(world.central.gateway_rows().is_empty());
+}
+
+/// The commands with which CobaltCore's users follow a promotion.
+const FOLLOW_PROMOTION: &str = r#"
+kubectl label node "$NODE" openstack.c5c3.io/gateway=true --overwrite
+kubectl wait --for=create -n openstack "job/controlplane-chassis-apply-${HASH}" --timeout=30s
+kubectl wait --for=condition=Complete -n openstack \
+  "job/controlplane-chassis-apply-${HASH}" --timeout=1m
+kubectl get jobs -n openstack \
+  -l app.kubernetes.io/instance=controlplane-chassis,app.kubernetes.io/component=maintenance \
+  -o custom-columns=NODE:.spec.template.spec.nodeName
+"#;
+
+#[test]
+fn promotion_has_an_apply_job() {
+    let mut cloud = Cloud::new();
+    cloud.world.label(NODE, &[(GATEWAY_LABEL, None)]);
+    let options = ("ovn-cms-options", "availability-zones=nova");
+    cloud.world.node(NODE).set_external_ids(&[options]);
+    cloud.install("chassis");
+    cloud.start_agent();
+    let world = &cloud.world;
+    world.wait_applied(NODE);
+
+    assert_last_line(world, FOLLOW_PROMOTION, NODE);
+    assert!(has_gateway_flag(world, NODE));
+
+    // The drain has an `apply` Job of its own.
+    let promotion = world.job("apply", NODE).unwrap();
+    run_step(world, EVACUATE);
+    let drain = world.wait_job("apply", NODE, "Complete");
+    assert_ne!(drain["metadata"]["uid"], promotion["metadata"]["uid"]);
 }

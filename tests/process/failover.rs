@@ -2,15 +2,17 @@
 
 use std::process::Command;
 
+use rstest::rstest;
 use serde_json::{Value, json};
 use test_support::central::Topology;
 use test_support::daemon::run;
-use test_support::kube_api::OVN_CENTRAL;
+use test_support::kube_api::{NODE, OVN_CENTRAL};
 use test_support::world::{DEFAULT_TIMEOUT, World};
-use test_support::{poll_until, timers};
+use test_support::{poll_until, poll_until_true, timers};
 
+use crate::chassis_ownership::{delete_chassis, wait_for_chassis_deletion};
 use crate::cli::{assert_command, assert_exit, spawn_in_namespace};
-use crate::cordon::{wait_for_ports, wait_for_reason};
+use crate::cordon::{PARK_ANNOTATION, annotate, wait_for_ports, wait_for_reason};
 use crate::gateways::{
     bind_port, connect_to_physnet1, has_gateway_flag, patch_spec, wait_for_message,
 };
@@ -55,10 +57,7 @@ pub fn gateways<const N: usize>(test: &str, nodes: [&str; N]) -> (World, [String
     let mut world = World::new(test, Topology::default().without_northd());
     // These tests take several steps during a hold-down.
     world.use_default_timer(timers::UNPARK_DELAY);
-    world.create_chassis(json!({"bridgeMappings": [
-        {"physicalNetwork": "physnet1", "bridge": "br-1"},
-        {"physicalNetwork": "physnet2", "bridge": "br-2"},
-    ]}));
+    world.create_chassis(json!({}));
     world.start_controller(&[], &[]);
     for node in nodes {
         world.add_node(node, true, true);
@@ -117,15 +116,51 @@ fn uplink_loss_fails_over_and_back() {
     );
     assert_command(&world, "unpark over-a", 1, &["no carrier"]);
 
+    // The agent reports a repair only after some seconds.
+    annotate(&world, "over-a", PARK_ANNOTATION, Some("true"));
+    let unpark = spawn_in_namespace(&world, "unpark over-a");
+    poll_until_true("unpark to start waiting", DEFAULT_TIMEOUT, || {
+        let node = world.kube.get(NODE, "", "over-a").unwrap();
+        node["metadata"]["annotations"][PARK_ANNOTATION].is_null()
+    });
+    wait_for_reason(&world, "over-a", "Parked", "GatewayFailed");
     report(&world, "over-a", &[]);
     wait_for_message(&world, "over-a", &["has stayed healthy for 15s"]);
     assert_eq!(priorities(&world, &a), [0]);
     wait_restored(&world, &a, &[9]);
     wait_for_message(&world, "over-a", &["hold-down is over"]);
+    bind_port(&world, "lr0-p0", &a);
+    assert_exit(unpark, 0, &["node/over-a unparked"]);
     assert_eq!(
         world.chassis_node("over-a").unwrap()["spec"]["gatewayFlag"],
         true
     );
+}
+
+/// Nothing would move the ports away again.
+#[rstest]
+#[case::healthy(&[], 9)]
+#[case::dead_uplink(&["physnet1"], 0)]
+fn deleted_chassis_returns_ports_only_to_a_working_gateway(
+    #[case] failed: &[&str],
+    #[case] priority: i64,
+) {
+    let (world, [a, b]) = gateways("orphaned", ["orphaned-a", "orphaned-b"]);
+    let park = spawn_in_namespace(&world, "park orphaned-a");
+    wait_lowered(&world, &a);
+    bind_port(&world, "lr0-p0", &b);
+    assert_exit(park, 0, &[]);
+    report(&world, "orphaned-a", failed);
+    world.wait_condition_message("MaintenanceReady", "True", "MaintenanceDeferred", &[]);
+    world.wait_reconciled();
+
+    delete_chassis(&world);
+    wait_for_chassis_deletion(&world);
+
+    assert_eq!(priorities(&world, &a), [priority]);
+    for node in ["orphaned-a", "orphaned-b"] {
+        assert!(world.owner_label(node).is_some(), "the daemons select it");
+    }
 }
 
 #[test]

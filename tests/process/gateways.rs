@@ -275,7 +275,7 @@ fn gateway_without_physnet_does_not_count() {
     assert_eq!(world.central.gateway_rows().len(), 2);
 
     // The port is still reported after the drain, although it has a row left.
-    patch_spec(&world, json!({"drain": {"lastGateway": "Proceed"}}));
+    world.let_last_gateway_leave();
     world.wait_evacuated(node);
     assert_eq!(world.central.gateway_rows(), ["unmapped"]);
     let message = world.node_status(node).unwrap()["message"].to_string();

@@ -3,9 +3,7 @@
 use ovn_chassis_controller::resources::drain_blocker;
 use serde_json::{Value, json};
 use test_support::daemon::{Daemon, DaemonCommand};
-use test_support::kube_api::{
-    DISRUPTION_BUDGET, EVENT, NODE, OVN_CHASSIS, POD, RESOURCE_QUOTA, SERVICE_ACCOUNT,
-};
+use test_support::kube_api::{DISRUPTION_BUDGET, EVENT, NODE, OVN_CHASSIS, POD, RESOURCE_QUOTA};
 use test_support::proxy::ProxyMode;
 use test_support::timers::{LAST_REPLICA_TIMEOUT, Timer};
 use test_support::world::{DEFAULT_TIMEOUT, SYSTEM_NAMESPACE, World};
@@ -41,13 +39,6 @@ impl Cluster {
             IMAGE_VALUES,
         ];
         helm(&world.control_plane, "upgrade", &adopt).unwrap();
-        let account = json!({"metadata": {"name": "default"}});
-        world
-            .kube
-            .delete(SERVICE_ACCOUNT, SYSTEM_NAMESPACE, "default");
-        world
-            .kube
-            .create(SERVICE_ACCOUNT, SYSTEM_NAMESPACE, account);
 
         let controller_manager = client_command(&world, "kube-controller-manager", "manager")
             .args(["--controllers=disruption,garbagecollector"])
@@ -61,9 +52,8 @@ impl Cluster {
         };
         let restricted = "pod-security.kubernetes.io/enforce=restricted";
         cluster.kubectl(&["label", "namespace", SYSTEM_NAMESPACE, restricted]);
-        cluster.set_drain_spec(json!({"onCordon": "MoveGateways"}));
-        cluster.run_blocker(A);
-        cluster.run_blocker(B);
+        cluster.wait_for_blocker(A);
+        cluster.wait_for_blocker(B);
         cluster
     }
 
@@ -81,24 +71,15 @@ impl Cluster {
             .get(POD, SYSTEM_NAMESPACE, &drain_blocker::name(node))
     }
 
-    /// Acts as the scheduler and the kubelet for the node's next blocker.
     #[track_caller]
-    fn run_blocker(&self, node: &str) {
-        poll_until_true("a new blocker", DEFAULT_TIMEOUT, || {
+    fn wait_for_blocker(&self, node: &str) {
+        poll_until_true("a running blocker", DEFAULT_TIMEOUT, || {
             self.blocker(node)
-                .is_some_and(|pod| pod["status"]["phase"] == "Pending")
+                .is_some_and(|pod| pod["status"]["phase"] == "Running")
         });
 
         let kube = &self.world.kube;
         let name = drain_blocker::name(node);
-        let path = POD.path(SYSTEM_NAMESPACE, &name) + "/binding";
-        let binding = json!({"metadata": {"name": name}, "target": {"name": node}});
-        kube.request("POST", &path, "application/json", Some(&binding))
-            .unwrap();
-        let ready = json!({"type": "Ready", "status": "True"});
-        let status = json!({"phase": "Running", "conditions": [ready]});
-        kube.merge_status(POD, SYSTEM_NAMESPACE, &name, status);
-
         poll_until_true("the disruption controller", DEFAULT_TIMEOUT, || {
             let budget = kube.get(DISRUPTION_BUDGET, SYSTEM_NAMESPACE, &name);
             budget.is_some_and(|budget| budget["status"]["currentHealthy"] == 1)
@@ -151,6 +132,13 @@ impl Cluster {
     }
 
     #[track_caller]
+    fn wait_for_missing_blocker(&self, cause: &str) {
+        let (condition, reason) = ("GatewaysReady", "DrainBlockerMissing");
+        self.world
+            .wait_condition_message(condition, "False", reason, &[A, cause]);
+    }
+
+    #[track_caller]
     fn wait_for_no_blockers(&self) {
         poll_until_true("the blockers to be deleted", DEFAULT_TIMEOUT, || {
             let budgets = self.world.kube.list(DISRUPTION_BUDGET, "", "");
@@ -190,7 +178,7 @@ fn waits_for_a_successor_and_for_the_ports() {
     bind_port(&cluster.world, "lr0-p0", &cluster.b);
     assert_finishes(drain);
 
-    cluster.run_blocker(B);
+    cluster.wait_for_blocker(B);
     helm(&cluster.world.control_plane, "uninstall", &[]).unwrap();
     cluster.wait_for_no_blockers();
 }
@@ -217,13 +205,33 @@ fn event_says_why_and_how_to_go_on() {
     assert_finishes(drain);
     cluster.wait_reconciled();
     assert_eq!(cluster.blocker(A), None);
+    cluster.wait_for_missing_blocker("gets none while it is cordoned");
+}
+
+#[test]
+fn pending_blocker_is_reported() {
+    let (mut world, _) = gateway_pair("evict-pending", [A, B], json!({}));
+    world.set_blockers_running(false);
+    let name = drain_blocker::name(A);
+    poll_until_true("the blocker", DEFAULT_TIMEOUT, || {
+        world.kube.get(POD, SYSTEM_NAMESPACE, &name).is_some()
+    });
+    world.kube.delete(POD, SYSTEM_NAMESPACE, &name);
+
+    let fragments = [A, "kubectl describe pod", &name];
+    world.wait_condition_message("GatewaysReady", "False", "DrainBlockerMissing", &fragments);
+
+    world.set_blockers_running(true);
+    for node in [A, B] {
+        world.make_healthy(node);
+    }
+    world.wait_condition("GatewaysReady", "True", "PortsAvailable");
 }
 
 #[test]
 fn port_without_another_gateway_obeys_last_gateway() {
     let cluster = Cluster::new("evict-last");
     let world = &cluster.world;
-    cluster.set_drain_spec(json!({"lastGateway": "Block"}));
     world.seed_gateway_ports("lr1", 1, &[(&cluster.b, 9)]);
     bind_port(world, "lr1-p0", &cluster.b);
 
@@ -235,6 +243,7 @@ fn port_without_another_gateway_obeys_last_gateway() {
     assert_finishes(drain);
 
     // A single gateway has nothing to wait for.
+    cluster.set_drain_spec(json!({"lastGateway": null}));
     world.kube.delete(NODE, "", B);
     cluster.wait_for_no_blockers();
 }
@@ -243,6 +252,7 @@ fn port_without_another_gateway_obeys_last_gateway() {
 fn row_of_a_chassis_that_no_longer_exists_is_no_other_gateway() {
     let cluster = Cluster::new("evict-stale");
     let world = &cluster.world;
+    cluster.set_drain_spec(json!({"lastGateway": "Proceed"}));
     world.seed_gateway_ports("lr1", 1, &[(&cluster.b, 9), ("removed", 5)]);
     world.seed_gateway_ports("lr2", 1, &[(&cluster.b, 9), (&cluster.a, 5)]);
     for port in ["lr1-p0", "lr2-p0"] {
@@ -260,7 +270,7 @@ fn row_of_a_chassis_that_no_longer_exists_is_no_other_gateway() {
 
     // A gateway with no other than such peers has nothing to wait for.
     cluster.kubectl(&["uncordon", B]);
-    cluster.run_blocker(B);
+    cluster.wait_for_blocker(B);
     world.central.nbctl(&["lr-del", "lr0"]);
     cluster.wait_for_no_blockers();
 }
@@ -327,7 +337,7 @@ fn blockers_exist_while_a_cordon_moves_ports() {
     let kube = cluster.world.kube.clone();
     let failed = json!({"phase": "Failed"});
     kube.merge_status(POD, SYSTEM_NAMESPACE, &drain_blocker::name(A), failed);
-    cluster.run_blocker(A);
+    cluster.wait_for_blocker(A);
 
     cluster.set_drain_spec(json!({"onCordon": "Ignore"}));
     cluster.wait_for_no_blockers();
@@ -339,17 +349,18 @@ fn blockers_exist_while_a_cordon_moves_ports() {
         DISRUPTION_BUDGET,
         json!({}),
     );
-    cluster.set_drain_spec(json!({"onCordon": "MoveGateways"}));
+    cluster.set_drain_spec(json!({"onCordon": null}));
     cluster.wait_for_event("Node", "DrainBlockerFailed", "exceeded quota");
+    cluster.wait_for_missing_blocker("exceeded quota");
     kube.delete(RESOURCE_QUOTA, SYSTEM_NAMESPACE, "none");
-    cluster.run_blocker(A);
+    cluster.wait_for_blocker(A);
 
     // This suspends the OVNChassis.
     patch_spec(&cluster.world, json!({"fabric": {}}));
     cluster.wait_for_no_blockers();
 
     patch_spec(&cluster.world, json!({"fabric": null}));
-    cluster.run_blocker(A);
+    cluster.wait_for_blocker(A);
     kube.delete(
         OVN_CHASSIS,
         &cluster.world.namespace,

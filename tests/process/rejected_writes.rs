@@ -161,8 +161,8 @@ fn force_drain_does_not_outlast_its_drain() {
     wait_for_node_report(&world);
 
     world.label(NODE, &[(GATEWAY_LABEL, Some("true"))]);
-    poll_until_true("the drain's Jobs to be deleted", DEFAULT_TIMEOUT, || {
-        world.job("apply", NODE).is_none() && world.job("evacuate", NODE).is_none()
+    poll_until_true("the drain to be called off", DEFAULT_TIMEOUT, || {
+        world.job("evacuate", NODE).is_none()
     });
     world.kube.delete(WEBHOOKS, "", WEBHOOK);
     wait_for_webhook(&world, false);

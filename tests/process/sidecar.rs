@@ -292,7 +292,7 @@ fn documented_commands_run() {
     world
         .kube
         .delete(ROLE, &world.namespace, "ovn-chassis-job-log");
-    for file in ["tls.crt", "tls.key", "ca.crt"] {
+    for file in ["tls.crt", "tls.key", "node.crt", "node.key", "ca.crt"] {
         std::fs::write(world.dir.join(file), "").unwrap();
     }
 
@@ -300,7 +300,8 @@ fn documented_commands_run() {
         let blocks = read_code_blocks(page, language);
         run_script(&world, &adapt_block(&blocks.concat(), &[])).unwrap();
         // A reader follows only one of the two.
-        run_script(&world, "kubectl delete secret ovn-client -n openstack").unwrap();
+        let secrets = "kubectl delete secret ovn-client ovn-node-client -n openstack";
+        run_script(&world, secrets).unwrap();
     }
     assert!(world.chassis_object()["spec"]["externalPods"].is_object());
 

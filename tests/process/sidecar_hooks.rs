@@ -238,6 +238,38 @@ fn pod_becomes_ready_once_and_stays_ready() {
     cloud.wait_for_readiness("not connected to the Southbound database\n503");
 }
 
+#[test]
+fn baseline_survives_a_reboot() {
+    let mut cloud = Cloud::new();
+    cloud.install("chassis");
+    let uplink = "add-br br-ex -- add-port br-ex eth1 -- set interface eth1 type=dummy";
+    let mapping = "set open . external_ids:ovn-bridge-mappings=physnet1:br-ex";
+    cloud.replace_pod("first", &format!("{uplink} -- {mapping}"));
+    cloud.world.wait_gateway(NODE);
+    poll_until("the copy of the baseline", DEFAULT_TIMEOUT, || {
+        let copy = &cloud.world.chassis_node(NODE).unwrap()["status"]["baseline"];
+        let has_uplink = copy["signals"].to_string().contains(r#"hasUplink\":true"#);
+        has_uplink.then_some(()).ok_or(copy.clone())
+    });
+    let reboot = |cloud: &mut Cloud, uid, commands| {
+        cloud.world.node_mut(NODE).agent = None;
+        for file in ["baseline", "ready"] {
+            let _ = std::fs::remove_file(cloud.world.node(NODE).run_dir.join(file));
+        }
+        cloud.replace_pod(uid, commands);
+    };
+
+    // The second reboot is that of a node at which the rollout has stopped.
+    for commands in ["del-port eth1", ""] {
+        reboot(&mut cloud, "typo", commands);
+        cloud.wait_for_readiness("on the node\n503");
+    }
+
+    // The template of this pod has worked, so the fault is the node's own.
+    reboot(&mut cloud, "first", "");
+    cloud.wait_for_readiness("200");
+}
+
 #[rstest]
 #[case::wrong_name("physnet")]
 #[case::empty_entry(",physnet1")]

@@ -202,6 +202,7 @@ fn long_and_dotted_node_names_drain() {
         &nodes,
         &nodes,
     );
+    world.let_last_gateway_leave();
 
     for (index, node) in nodes.into_iter().enumerate() {
         let id = world.recorded_system_id(node);

@@ -597,11 +597,6 @@ fn sample_is_accepted_and_defaulted() {
         .kube
         .create(OVN_CHASSIS, &world.namespace, sample.clone());
 
-    // The sample sets two fields of `drain`, so the others get their defaults.
-    let drain = &mut sample["spec"]["drain"];
-    drain["lastGateway"] = json!("Proceed");
-    drain["onFailure"] = json!("MoveGateways");
-
     let spec = &created["spec"];
     for (field, value) in sample["spec"].as_object().unwrap() {
         assert_eq!(spec[field], *value, "{field} was changed or pruned");

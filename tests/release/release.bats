@@ -37,6 +37,8 @@ setup_file() { serve_release; }
   LAB_IMAGE=$IMAGE EXAMPLE_FILTER=/probe:/d print_example >"$OUTPUT/manifests/sidecar/edited.yaml"
   cp "$LAB/ovn-pki/client.crt" "$OUTPUT/tls.crt"
   cp "$LAB/ovn-pki/client.key" "$OUTPUT/tls.key"
+  cp "$LAB/ovn-pki/node-client.crt" "$OUTPUT/node.crt"
+  cp "$LAB/ovn-pki/node-client.key" "$OUTPUT/node.key"
   cp "$LAB/ovn-pki/ca.crt" "$OUTPUT/"
 
   # The README names this option for certificates like those of the lab's databases.

@@ -37,6 +37,8 @@ assert_park_works() {
   start_traffic_with_connections
 
   run_documented docs/install.md 'helm upgrade ovn-chassis'
+  run_documented CHANGELOG.md '"lastGateway": null'
+  assert_output 'no old default is left' '' chassis_field '{.spec.drain.lastGateway}'
   assert_node_a_is_parked
   assert_park_works node-b node-c
 

@@ -18,7 +18,7 @@ adapt_manifests() {
     sed -E -e "s|registry.example/ovn-chassis:[0-9.]+|$LAB_IMAGE|" \
       -e "s/(ssl|tcp):[a-z0-9.-]+:6641/$(lab_remotes 6641)/" \
       -e "s/(ssl|tcp):[a-z0-9.-]+:6642/$(lab_remotes 6642)/" \
-      -e "s/# probe: .*/probe: {address: $UPSTREAM_ROUTER}/" -e "$EXAMPLE_FILTER" "$file"
+      -e "s/# (.*probe: \{address:) [0-9.]+/\1 $UPSTREAM_ROUTER/" -e "$EXAMPLE_FILTER" "$file"
   done
 }
 

@@ -66,8 +66,8 @@ spec:
               bridgeMappings:
                 description: |-
                   Maps physical networks to bridges (`external_ids:ovn-bridge-mappings`). Missing bridges are
-                  created. With `externalPods`, this only lists the networks whose failure moves gateway
-                  ports.
+                  created. With `externalPods`, nothing is mapped or created, and a network needs an entry
+                  only for its `probe`.
                 items:
                   description: Maps a physical network to a bridge.
                   properties:
@@ -442,25 +442,26 @@ spec:
                 description: Policy for draining gateways.
                 properties:
                   lastGateway:
-                    default: Proceed
                     description: |-
-                      What to do if a drain would leave ports without a gateway. `Proceed` reports the ports and
-                      continues. `Block` stops before anything is removed, and with `onCordon: MoveGateways` also
-                      blocks `kubectl drain`. Defaults to `Proceed`.
+                      What to do if a drain, or `kubectl drain`, would leave ports without a working gateway.
+                      `Block` waits before anything is removed. `Proceed` reports the ports and continues.
+                      Defaults to `Block`, except for the only gateway node and while this object is being
+                      deleted.
                     enum:
                     - Proceed
                     - Block
+                    - null
                     type: string
                   onCordon:
-                    default: Ignore
                     description: |-
                       What to do when a gateway is cordoned (`kubectl cordon`, `kubectl drain`). `MoveGateways`
                       moves its traffic to other gateways until the node is uncordoned and healthy, and keeps its
                       gateway rows and registration. `kubectl drain` waits until the traffic has moved. `Ignore`
-                      does nothing. Defaults to `Ignore`.
+                      does nothing. Defaults to `MoveGateways`.
                     enum:
                     - Ignore
                     - MoveGateways
+                    - null
                     type: string
                   onFailure:
                     default: MoveGateways
@@ -475,8 +476,8 @@ spec:
                   transferConnections:
                     description: |-
                       Whether a planned move copies the NAT and load balancer connections of each router to its
-                      new gateway, so that they survive. Gateways then listen on TCP port 9479 during a move.
-                      Defaults to `false`.
+                      new gateway, so that they survive. Gateways listen on TCP port 9479 for that. If it fails,
+                      a park, a cordon or a return waits. Defaults to `true`.
                     type: boolean
                 type: object
               encapCIDRs:
@@ -1327,6 +1328,11 @@ spec:
                     configHash:
                       description: Hash of the settings that the node last applied.
                       type: string
+                    fabric:
+                      description: >-
+                        Preserved for CobaltCore's operator, which sets it while the node may have
+                        fabric devices.
+                      type: boolean
                     gateway:
                       description: |-
                         Whether the node is a gateway according to its last applied settings. Remains true until the

@@ -492,6 +492,24 @@ spec:
                 description: Hash of the settings that the agent last applied.
                 maxLength: 256
                 type: string
+              baseline:
+                description: What worked under the last pod that was ready. Set only in sidecar mode.
+                properties:
+                  signals:
+                    description: The file `baseline` of the run directory, without the workloads.
+                    maxLength: 4096
+                    type: string
+                  template:
+                    description: |-
+                      The agent's `POD_REVISION`, or else the UID of its pod. A pod with the same value is not
+                      compared.
+                    maxLength: 256
+                    type: string
+                required:
+                - signals
+                - template
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
               certificateRequest:
                 description: "PEM-encoded PKCS #10 request for the certificate that the agent is waiting for, if any."
                 maxLength: 4096
@@ -512,7 +530,7 @@ spec:
                         to another. This should be when the underlying condition changed.  If that is not
                         known, then using the time when the API field changed is acceptable.
                       format: date-time
-                      maxLength: 256
+                      maxLength: 64
                       type: string
                     message:
                       description: >-
@@ -534,15 +552,15 @@ spec:
                         condition's last transition. Producers of specific condition types may define expected
                         values and meanings for this field, and whether the values are considered a
                         guaranteed API. The value should be a CamelCase string. This field may not be empty.
-                      maxLength: 256
+                      maxLength: 64
                       type: string
                     status:
                       description: status of the condition, one of True, False, Unknown.
-                      maxLength: 256
+                      maxLength: 64
                       type: string
                     type:
                       description: type of condition in CamelCase or in foo.example.com/CamelCase.
-                      maxLength: 256
+                      maxLength: 64
                       type: string
                   required:
                   - lastTransitionTime
@@ -570,6 +588,39 @@ spec:
                 items:
                   maxLength: 256
                   type: string
+                maxItems: 64
+                type: array
+              failedTransferChecks:
+                description: |-
+                  Those `lifecycle.transferChecks` in which the node could not have received connections,
+                  twice in a row.
+                items:
+                  description: The result of a transfer or a check at its receiving end, or of a `Count`.
+                  properties:
+                    id:
+                      description: The `id` of the transfer.
+                      maxLength: 12
+                      type: string
+                    missed:
+                      description: |-
+                        Number of those that it lacks. Unset if the transfer is incomplete, so that the number is
+                        unknown.
+                      format: int32
+                      type: integer
+                    problem:
+                      description: The most serious problem. The agent's log has the details.
+                      maxLength: 32
+                      pattern: ^[A-Za-z0-9]+$
+                      type: string
+                    transferred:
+                      description: Number of the sender's open connections that this node has now.
+                      format: int32
+                      type: integer
+                  required:
+                  - id
+                  - transferred
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
                 maxItems: 64
                 type: array
               heartbeat:
@@ -937,6 +988,53 @@ spec:
                       the agent has copied the number to `observedSyncGeneration`.
                     format: int64
                     type: integer
+                  transferChecks:
+                    description: One check for each gateway that shares a port with the node.
+                    items:
+                      description: A transfer without connections, which two gateways repeat in both directions.
+                      properties:
+                        address:
+                          description: "`IP:PORT` of the other end."
+                          maxLength: 4096
+                          type: string
+                        fingerprint:
+                          description: "`transferEndpoint.fingerprint` of the other end."
+                          maxLength: 4096
+                          type: string
+                        id:
+                          description: The same at both ends. It changes with the address or the key of either.
+                          maxLength: 4096
+                          type: string
+                      required:
+                      - address
+                      - fingerprint
+                      - id
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    maxItems: 64
+                    type: array
+                  transferFailure:
+                    description: Set while the node could not send its connections to one of those gateways.
+                    properties:
+                      destination:
+                        description: Name of the new gateway.
+                        maxLength: 4096
+                        type: string
+                      reason:
+                        description: Machine-readable reason.
+                        maxLength: 32
+                        pattern: ^[A-Za-z0-9]+$
+                        type: string
+                      source:
+                        description: Name of the old gateway.
+                        maxLength: 4096
+                        type: string
+                    required:
+                    - destination
+                    - reason
+                    - source
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
                   transfers:
                     description: The connections that the agent sends or receives, while gateway ports move.
                     items:
@@ -946,7 +1044,7 @@ spec:
                           description: |-
                             On the old gateway `Send`, or `SendAndDelete` once it no longer needs its entries. On the
                             new one, `Replace` before the ports move, and `Add` afterwards, which keeps the entries that
-                            it has.
+                            it has. `Count` has no other end: the old gateway reports its connections as `missed`.
                           maxLength: 32
                           pattern: ^[A-Za-z0-9]+$
                           type: string
@@ -1122,22 +1220,23 @@ spec:
                     maxLength: 64
                     type: string
                   port:
-                    description: >-
-                      TCP port on `spec.nodeIP`. It is open only while the node has connections to
-                      send.
+                    description: TCP port on `spec.nodeIP`. It is open while the node has transfers or checks.
                     format: int32
                     type: integer
+                  runsChecks:
+                    description: Whether the agent knows `lifecycle.transferChecks` and the action `Count`.
+                    type: boolean
                 required:
                 - fingerprint
                 - port
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               transferResults:
-                description: >-
-                  The results of those `lifecycle.transfers` in which the node has received
+                description: |-
+                  The results of those `lifecycle.transfers` in which the node has received or counted
                   connections.
                 items:
-                  description: The result of a transfer at its receiving end.
+                  description: The result of a transfer or a check at its receiving end, or of a `Count`.
                   properties:
                     id:
                       description: The `id` of the transfer.

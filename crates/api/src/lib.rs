@@ -38,6 +38,7 @@ pub use chassis::*;
 pub use external::central::*;
 pub use external::certificate_request::*;
 pub use node::announcement::*;
+pub use node::baseline::*;
 pub use node::gateway_flag::*;
 pub use node::lifecycle::*;
 pub use node::placement::*;
@@ -143,9 +144,12 @@ pub const MAX_STATUS_STRING_LENGTH: usize = 4096;
 /// The default `maxItems` of lists in the status of an OVNChassisNode.
 const MAX_STATUS_LIST_ITEMS: i64 = 64;
 
-/// The `maxLength` of the names in an agent's lists, and of a condition's fields except `message`.
+/// The `maxLength` of the names in an agent's lists.
 pub const MAX_STATUS_NAME_LENGTH: usize = 256;
 const MAX_STATUS_CONDITIONS: i64 = 10;
+/// The fields of a condition that hold one short word, or a time.
+const CONDITION_WORDS: [&str; 4] = ["type", "status", "reason", "lastTransitionTime"];
+const MAX_WORD_LENGTH: i64 = 64;
 
 /// Limits the lists that an agent writes. With the default limits, it could fill its object up to
 /// the 1.5 MiB that etcd accepts, and no write of the controller would fit. The admission policy
@@ -167,7 +171,9 @@ fn limit_agent_lists(status: &mut JSONSchemaProps) {
 
         list.max_items.get_or_insert(MAX_STATUS_CONDITIONS);
         for (name, field) in condition {
-            if name != "message" && field.type_.as_deref() == Some("string") {
+            if CONDITION_WORDS.contains(&name.as_str()) {
+                field.max_length = Some(MAX_WORD_LENGTH);
+            } else if name != "message" && field.type_.as_deref() == Some("string") {
                 field.max_length = field.max_length.or(max_length);
             }
         }

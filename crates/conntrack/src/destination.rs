@@ -13,6 +13,7 @@ use tokio::time::timeout;
 use crate::entry::Entry;
 use crate::table::{MAX_INSERTED, Table};
 use crate::transfer::{Counts, Host, OnConflict, Transfer};
+use crate::walk::open_table;
 use crate::wire::{self, Message};
 
 const CONNECT_BACKOFF: ExponentialBuilder = ExponentialBuilder::new()
@@ -35,6 +36,9 @@ pub enum PullError {
     SourceUnavailable,
     #[error("the source lacks some of the zones")]
     SourceLacksZones,
+    /// Only for a check. A transfer counts the entries that do not fit instead.
+    #[error("the connection tracking table has no room for more entries")]
+    TableFull,
     #[error("cannot use the connection tracking table")]
     Table(#[source] io::Error),
 }
@@ -109,16 +113,12 @@ impl<'a> Receiver<'a> {
         on_conflict: OnConflict,
         counts: &'a mut Counts,
     ) -> Result<Self, PullError> {
-        if host.zones.borrow().is_none() {
-            let error = io::Error::other("the datapath is not the kernel's");
-            return Err(PullError::Table(error));
-        }
         Ok(Self {
             host,
             transfer,
             on_conflict,
             counts,
-            table: Table::open().map_err(PullError::Table)?,
+            table: open_table(host).map_err(PullError::Table)?,
             pending: Vec::new(),
             closed: Vec::new(),
         })
@@ -145,6 +145,9 @@ impl<'a> Receiver<'a> {
                 } => {
                     self.counts.unsupported = self.counts.unsupported.saturating_add(unsupported);
                     self.update_table().map_err(PullError::Table)?;
+                    if self.transfer.is_check() && !self.has_room().map_err(PullError::Table)? {
+                        return Err(PullError::TableFull);
+                    }
                     return has_all_zones
                         .then_some(())
                         .ok_or(PullError::SourceLacksZones);
@@ -180,8 +183,12 @@ impl<'a> Receiver<'a> {
         self.table.expire(&entries)
     }
 
+    fn has_room(&mut self) -> io::Result<bool> {
+        Ok(self.table.read_usage()? < self.host.limits.max_table_usage)
+    }
+
     fn insert_pending(&mut self) -> io::Result<()> {
-        let has_room = self.table.read_usage()? < self.host.limits.max_table_usage;
+        let has_room = self.has_room()?;
         let mut entries = Vec::new();
         for (name, entry) in std::mem::take(&mut self.pending) {
             match self.find_zone(&name) {

@@ -36,6 +36,7 @@ pub use destination::{PullError, pull};
 pub use source::serve;
 pub use tls::Identity;
 pub use transfer::{Counts, Host, Limits, OnConflict, Transfer};
+pub use walk::count;
 pub use zones::Zones;
 
 #[cfg(test)]

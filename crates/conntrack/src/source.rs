@@ -28,12 +28,17 @@ const LISTEN_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Transfers that are listed together share one walk of the table. It starts once all of their
 /// destinations have connected, or the first has waited for [`crate::Limits::connect_timeout`].
 pub async fn serve(host: Host, mut transfers: watch::Receiver<Vec<Transfer>>) -> Infallible {
+    let mut logged = None;
     while transfers.wait_for(|all| !all.is_empty()).await.is_ok() {
-        if let Err(error) = listen(&host, &mut transfers).await {
+        let Err(error) = listen(&host, &mut transfers).await else {
+            logged = None;
+            continue;
+        };
+        if logged.replace(error.kind()) != Some(error.kind()) {
             let address = host.address;
             tracing::warn!("cannot listen on {address} to transfer connections: {error}");
-            sleep(LISTEN_RETRY_INTERVAL).await;
         }
+        sleep(LISTEN_RETRY_INTERVAL).await;
     }
     std::future::pending().await
 }
@@ -53,7 +58,7 @@ async fn listen(host: &Host, transfers: &mut watch::Receiver<Vec<Transfer>>) -> 
                 server.set_transfers(transfers.borrow_and_update().clone());
             }
             Some(result) = server.handshakes.join_next() => match result {
-                Ok(Ok((stream, transfer))) => server.accept(stream, transfer).await,
+                Ok(Ok((stream, transfer))) => server.accept(host, stream, transfer).await,
                 Ok(Err(error)) => tracing::debug!("rejected a connection: {error}"),
                 Err(_) => {}
             },
@@ -98,7 +103,8 @@ impl Server {
     /// Returns when to start the walk for the destinations that are waiting, if there are any.
     fn schedule_walk(&self, host: &Host) -> Option<Instant> {
         let connected_at = self.waiting.first()?.connected_at;
-        match self.transfers.iter().any(|other| self.is_pending(other)) {
+        let is_expected = |other: &Transfer| self.is_pending(other) && !other.is_check();
+        match self.transfers.iter().any(is_expected) {
             true => Some(connected_at + host.limits.connect_timeout),
             false => Some(connected_at),
         }
@@ -125,14 +131,28 @@ impl Server {
         }
     }
 
-    async fn accept(&mut self, mut stream: Stream, transfer: Transfer) {
-        // The send buffer is empty, so this write does not wait for the peer.
-        if self.is_pending(&transfer)
-            && wire::write(&mut stream, &[Message::Accepted]).await.is_ok()
-        {
+    async fn accept(&mut self, host: &Host, mut stream: Stream, transfer: Transfer) {
+        if !self.is_pending(&transfer) {
+            return;
+        }
+
+        // The send buffer is empty, so these writes do not wait for the peer.
+        if transfer.is_check() {
+            let _ = wire::write(&mut stream, &[Message::Accepted, answer_check(host)]).await;
+        } else if wire::write(&mut stream, &[Message::Accepted]).await.is_ok() {
             self.accepted.insert(transfer.id.clone());
             self.waiting.push(Destination::new(transfer, stream));
         }
+    }
+}
+
+fn answer_check(host: &Host) -> Message {
+    match walk::open_table(host).and_then(|mut table| table.read_usage()) {
+        Ok(_) => Message::End {
+            unsupported: 0,
+            has_all_zones: true,
+        },
+        Err(_) => Message::Unavailable,
     }
 }
 

@@ -60,6 +60,14 @@ pub struct Transfer {
     pub is_final: bool,
 }
 
+impl Transfer {
+    /// A transfer without zones only shows whether one with zones could start. The source serves it
+    /// any number of times, and does not walk its table for it.
+    pub fn is_check(&self) -> bool {
+        self.zones.is_empty()
+    }
+}
+
 /// What to do if the destination has an entry with the same addresses and ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnConflict {

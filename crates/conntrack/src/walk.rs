@@ -115,16 +115,39 @@ pub async fn run(
     }
 }
 
+/// Opens the table, if it has the connections of the host's datapath.
+pub fn open_table(host: &Host) -> io::Result<Table> {
+    if host.zones.borrow().is_none() {
+        return Err(io::Error::other("the datapath is not the kernel's"));
+    }
+    Table::open()
+}
+
+/// Counts the open connections that a transfer of these zones would copy.
+///
+/// # Errors
+///
+/// Fails if the table cannot be read.
+pub async fn count(zones: &BTreeSet<u16>) -> io::Result<usize> {
+    let mut dump = Table::open()?;
+    dump.start_dump()?;
+
+    let mut count = 0;
+    while let Some(rows) = dump.read_dump(|zone| zones.contains(&zone))? {
+        let is_open = |(_, connection): &&_| matches!(connection, Connection::Open(_));
+        count += rows.iter().filter(is_open).count();
+        yield_now().await;
+    }
+    Ok(count)
+}
+
 async fn send_table(
     host: &Host,
     destinations: &mut Vec<Destination>,
     offers: &watch::Receiver<Vec<Transfer>>,
 ) -> io::Result<()> {
-    if host.zones.borrow().is_none() {
-        return Err(io::Error::other("the datapath is not the kernel's"));
-    }
-    let mut deletions = Table::open()?;
-    let mut dump = Table::open()?;
+    let mut deletions = open_table(host)?;
+    let mut dump = open_table(host)?;
     dump.start_dump()?;
 
     loop {

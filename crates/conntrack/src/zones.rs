@@ -20,6 +20,10 @@ impl Zones {
     pub fn name(&self, number: u16) -> Option<&String> {
         self.names.get(&number)
     }
+
+    pub fn iter(&self) -> impl Iterator<Item = (&String, u16)> {
+        self.numbers.iter().map(|(name, number)| (name, *number))
+    }
 }
 
 impl<'a> FromIterator<(&'a str, u16)> for Zones {

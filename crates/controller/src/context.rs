@@ -52,6 +52,9 @@ pub struct Context {
     pub reporter: Arc<Reconciler>,
     /// What the reporter could not write in its last attempt, by OVNChassisNode.
     pub rejections: Mutex<BTreeMap<ObjectKey, Rejections>>,
+    /// Why `kubectl drain` would not wait for a gateway, by the name of its Node. `None` until the
+    /// drain blockers have been listed.
+    pub missing_blockers: Mutex<Option<BTreeMap<String, String>>>,
     pub database_listener: Listener,
     /// Held while assigning a system-id, because two nodes may report the same one.
     pub id_lock: tokio::sync::Mutex<()>,

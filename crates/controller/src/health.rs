@@ -462,10 +462,7 @@ fn failed_probes(node: &OVNChassisNode) -> impl Iterator<Item = &ProbeStatus> {
 fn find_failed_networks(node: &OVNChassisNode) -> BTreeSet<String> {
     let unanswered = failed_probes(node).map(|probe| &probe.network);
     let failed = node.failed_networks().iter().chain(unanswered);
-    failed
-        .filter(|network| node.spec.settings.maps(network))
-        .cloned()
-        .collect()
+    failed.cloned().collect()
 }
 
 /// Whether the node is healthy with the current settings, and has not reverted them.

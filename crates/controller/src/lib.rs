@@ -260,6 +260,7 @@ fn build_context(
         node_reconciler: Default::default(),
         reporter: Default::default(),
         rejections: Default::default(),
+        missing_blockers: Default::default(),
         id_lock: Default::default(),
         shared_states: Default::default(),
     }

@@ -155,11 +155,15 @@ impl<'a> Membership<'a> {
             .iter()
             .zip(&allowed_roles)
             .map(|(member, allowed)| {
-                roles::Request::new(&member.assessed, member.id.clone(), allowed.role)
+                roles::Request::new(
+                    &self.cloud,
+                    &member.assessed,
+                    member.id.clone(),
+                    allowed.role,
+                )
             });
         let lookup = |id: &SystemId| self.cloud.predict_drain(id);
-        let last_gateway = self.chassis.last_gateway();
-        let decisions = roles::plan(&Vec::from_iter(requests), last_gateway, &lookup);
+        let decisions = roles::plan(&Vec::from_iter(requests), &lookup);
 
         let results = allowed_roles.into_iter().zip(decisions);
         for (member, (allowed, decision)) in self.members.iter_mut().zip(results) {

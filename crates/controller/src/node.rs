@@ -248,6 +248,10 @@ impl Iteration<'_> {
         spec.northd_version = southbound.northd_version.or(spec.northd_version);
         spec.southbound_cluster_id = southbound.cluster_id.or(spec.southbound_cluster_id);
 
+        // The agent may serve its health on this address.
+        let node_ip = observed.node.as_deref().and_then(internal_ip);
+        spec.node_ip = node_ip.or(spec.node_ip);
+
         // The agent applies nothing without a system-id, so these fields wait for one.
         if let Ok(id) = &observed.identity {
             spec.system_id = Some(id.to_string());
@@ -258,7 +262,6 @@ impl Iteration<'_> {
                 spec.certificate.get_or_insert_default().authority = central.authority;
             }
             if let Some(node) = &observed.node {
-                spec.node_ip = internal_ip(node).or(spec.node_ip);
                 spec.hostname_override = hostname::from_annotation(node);
                 spec.uplink_overrides = node.annotations().get(UPLINKS_ANNOTATION).cloned();
                 spec.overwrite_settings = is_annotated(node, OVERWRITE_ANNOTATION);

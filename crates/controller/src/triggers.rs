@@ -180,6 +180,9 @@ fn is_equivalent_successor(old: &OVNChassisNode, new: &OVNChassisNode) -> bool {
         && old.observed_sync_generation() == new.observed_sync_generation()
         && old.unreachable_peers() == new.unreachable_peers()
         && old.transfer_results() == new.transfer_results()
+        && old.failed_transfer_checks() == new.failed_transfer_checks()
+        && old.transfer_endpoint() == new.transfer_endpoint()
+        && old.spec.node_ip == new.spec.node_ip
         && old.phase() == new.phase()
         && old.spec.role == new.spec.role
         && old.planned_restart() == new.planned_restart()

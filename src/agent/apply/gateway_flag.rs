@@ -111,14 +111,6 @@ fn compare_mappings(node: &OVNChassisNode, database: &LocalDatabase) -> Vec<Stri
     let settings = &node.spec.settings;
     let mapped: Vec<_> = database.effective_bridge_mappings().collect();
     let mut problems = Vec::new();
-    for (network, bridge) in &mapped {
-        if !settings.maps(network) {
-            problems.push(format!(
-                "a failure of physical network {network} moves no ports: add it to \
-                 spec.bridgeMappings, with bridge {bridge}"
-            ));
-        }
-    }
     for mapping in &settings.bridge_mappings {
         let network = mapping.physical_network.as_str();
         let bridge = mapping.bridge.as_str();
@@ -200,8 +192,7 @@ mod tests {
 
     #[rstest]
     #[case::unlabeled("Chassis", "", "does not match spec.gateway.nodeSelector")]
-    #[case::unlisted("Gateway", "a:br-a,b:br-b", "network b moves no ports")]
-    #[case::other_bridge("Gateway", "a:br-x", "has a:br-a, but")]
+    #[case::other_bridge("Gateway", "a:br-x,b:br-b", "has a:br-a, but")]
     fn reports_disagreement(#[case] role: &str, #[case] mappings: &str, #[case] text: &str) {
         let listed = json!([{"physicalNetwork": "a", "bridge": "br-a"}]);
         let spec = json!({"role": role, "bridgeMappings": listed});

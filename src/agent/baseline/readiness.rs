@@ -5,11 +5,13 @@
 //! ready, during any outage and after a restart of the agent. The conditions report later failures.
 //!
 //! A ready pod keeps the baseline up to date, so a fault that is already there stops no rollout. A
-//! pod that is not ready leaves it alone, so it outlasts any number of those.
+//! pod that is not ready leaves it alone, so it outlasts any number of those. A reboot clears the
+//! file, so the status has a copy.
 
 use std::path::PathBuf;
 use std::time::Instant;
 
+use ovn_chassis_api::Baseline;
 use ovn_chassis_api::conditions::node::{CONTROLLER_READY, OVS_READY};
 use ovn_chassis_api::reason::NodeReason;
 use ovn_chassis_runtime::ops::Health;
@@ -30,22 +32,28 @@ const COMPONENT: &str = "node";
 pub struct Readiness {
     state_dir: StateDir,
     pod: PodUid,
+    /// See [`Baseline::template`].
+    template: String,
     health: Health,
     /// The baseline that this pod wrote last.
     written: Option<Signals>,
     /// Since when nothing has been missing.
     complete_since: Option<Instant>,
+    /// The run directory has neither of the two files, as after a reboot.
+    must_restore: bool,
 }
 
 impl Readiness {
     /// Fails the probe in `health`, unless this pod has been ready before.
-    pub fn new(state_dir: &StateDir, pod: &PodUid, health: &Health) -> Self {
+    pub fn new(state_dir: &StateDir, pod: &PodUid, template: String, health: &Health) -> Self {
         let mut readiness = Self {
             state_dir: state_dir.clone(),
             pod: pod.clone(),
+            template,
             health: health.clone(),
             written: None,
             complete_since: None,
+            must_restore: false,
         };
 
         let ready_pod = read_uid(&state_dir.file(READY_FILE)).unwrap_or_default();
@@ -54,6 +62,7 @@ impl Readiness {
         } else {
             let cause = "waiting for this node's OVNChassisNode and for ovsdb-server";
             health.set_not_ready(COMPONENT, cause);
+            readiness.must_restore = ready_pod.is_none() && readiness.read_baseline().is_none();
         }
         readiness
     }
@@ -62,8 +71,33 @@ impl Readiness {
         self.health.is_ready()
     }
 
-    /// Updates the probe or the baseline. Adds what the pod has lost to `report`.
+    /// Updates the probe or the baseline. Adds what the pod has lost, and the copy of the baseline,
+    /// to `report`.
     pub fn update(&mut self, inputs: &Inputs, report: &mut Report, now: Instant) {
+        let status = inputs.snapshot.chassis_node.status.as_ref();
+        let stored = status.and_then(|status| status.baseline.as_ref());
+        if std::mem::take(&mut self.must_restore) {
+            self.restore_baseline(stored);
+        }
+        self.compare(inputs, report, now);
+
+        let own = self.written.as_ref().map(|signals| Baseline {
+            template: self.template.clone(),
+            signals: signals.format_for_reboot(),
+        });
+        report.status.baseline = own.or_else(|| stored.cloned());
+    }
+
+    /// If the template has worked before the reboot, any new fault is that of the node.
+    fn restore_baseline(&self, stored: Option<&Baseline>) {
+        if let Some(stored) = stored.filter(|stored| stored.template != self.template)
+            && let Err(error) = replace_state(&self.baseline_file(), &stored.signals)
+        {
+            tracing::warn!("this pod will not be compared with the previous one: {error}");
+        }
+    }
+
+    fn compare(&mut self, inputs: &Inputs, report: &mut Report, now: Instant) {
         let signals = collect_signals(inputs, &report.conditions, &report.uplinks);
         if !self.is_ready() {
             if let Some(cause) = self.find_obstacle(&signals, report, now) {
@@ -327,7 +361,7 @@ mod tests {
         for stored in test_support::releases::stored(&format!("run/{BASELINE_FILE}")) {
             let state_dir = StateDir::new(stored.path.parent().unwrap());
             let pod = stored.sibling(READY_FILE).text().trim().parse().unwrap();
-            let readiness = Readiness::new(&state_dir, &pod, &Health::default());
+            let readiness = Readiness::new(&state_dir, &pod, String::new(), &Health::default());
 
             assert!(readiness.is_ready());
             let baseline = serde_json::json!(readiness.read_baseline());

@@ -7,6 +7,7 @@ use ovn_chassis_api::lists::format_count;
 use ovn_chassis_api::{ProbeState, ProbeStatus};
 use ovn_chassis_runtime::ops::PolicyTimer;
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
 /// How long new settings must run without a symptom. Other nodes have to react to some of them, as
 /// to a new tunnel address, and BFD shows the result only seconds later.
@@ -123,6 +124,27 @@ impl Signals {
         let mut networks = self.networks.values();
         let uses_uplink = networks.any(|network| network.has_uplink && network.has_patch_port);
         self.is_ovs_running && (self.is_connected || uses_uplink)
+    }
+
+    /// Returns as short JSON what still applies after a reboot, which stops the workloads.
+    pub fn format_for_reboot(&self) -> String {
+        // Only the keys of the faults are compared.
+        let faults = self.faults.keys().map(|key| (key.clone(), String::new()));
+        let mut copy = json!(Self {
+            workloads: BTreeMap::new(),
+            failed_workloads: BTreeSet::new(),
+            faults: faults.collect(),
+            ..self.clone()
+        });
+        for (name, network) in &self.networks {
+            if network.probe.state != ProbeState::Answered
+                && let Some(networks) = copy.get_mut("networks")
+                && let Some(Value::Object(fields)) = networks.get_mut(name)
+            {
+                fields.remove("probe");
+            }
+        }
+        copy.to_string()
     }
 
     /// Whether a workload or the gateway rows of the baseline `self` have left the node.

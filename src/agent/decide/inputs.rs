@@ -25,6 +25,7 @@ pub struct Inputs {
     pub stop_request: Option<StopRequest>,
     pub transfer_endpoint: Option<TransferEndpoint>,
     pub transfer_results: Vec<TransferResult>,
+    pub failed_transfer_checks: Vec<TransferResult>,
 }
 
 impl Inputs {

@@ -141,11 +141,14 @@ fn observed_status(inputs: &Inputs) -> OVNChassisNodeStatus {
     } else if let Some(reported) = &snapshot.chassis_node.status {
         status.used_networks.clone_from(&reported.used_networks);
     }
-    if snapshot.chassis_node.transfer_ip().is_some() {
+    if snapshot.chassis_node.transfers_connections() {
         status
             .transfer_endpoint
             .clone_from(&inputs.transfer_endpoint);
         status.transfer_results.clone_from(&inputs.transfer_results);
+        status
+            .failed_transfer_checks
+            .clone_from(&inputs.failed_transfer_checks);
     }
     if let Some(workloads) = &snapshot.probes.workloads {
         status.workloads = Some(workloads.count);

@@ -3,12 +3,13 @@
 mod write;
 
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use kube::runtime::watcher;
 use kube::{Api, Client};
-use ovn_chassis_api::{OVNChassisNode, StopRequest, TransferResult};
+use ovn_chassis_api::{OVNChassisNode, StopRequest};
 use ovn_chassis_conntrack::Identity;
 use ovn_chassis_ovsdb::View;
 use ovn_chassis_runtime::k8s::watch::{OnMissingKind, watch_into_cache};
@@ -34,7 +35,7 @@ use super::report::{log_transitions, sync_status};
 use super::restart::{Restarts, complete_restarts};
 use super::stop_requests::relay_stop_requests;
 use super::sync_requests::answer_sync_requests;
-use super::transfers::Transfers;
+use super::transfers::{TransferResults, Transfers};
 use crate::host::node::LocalNode;
 use crate::host::node_lock::NodeLock;
 use crate::host::state_dir::LockError;
@@ -45,7 +46,8 @@ const FIRST_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a pod that is not ready is compared with its baseline, which the user may delete.
 const READINESS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Watches and reconciles the node until the caller drops the future.
+/// Watches and reconciles the node until the caller drops the future. `publish_ip` gets the last
+/// known address of the node.
 pub async fn run<C: Configurator>(
     args: &AgentArgs,
     client: Client,
@@ -53,13 +55,19 @@ pub async fn run<C: Configurator>(
     node_lock: &NodeLock,
     readiness: Option<&mut Readiness>,
     metrics: &AgentMetrics,
+    publish_ip: watch::Sender<Option<IpAddr>>,
 ) -> anyhow::Result<Infallible> {
     let (database, view) = monitor_database(&node.dirs).await?;
     let links = LinkMonitor::start(&database).await?;
     let api = Api::namespaced(client, &args.namespace);
     let key = ObjectKey::new(&args.namespace, &args.node_name);
     let (chassis_node_changes, chassis_node_changed) = watch::channel(());
-    let cache = Cache::<OVNChassisNode>::new(move |_, _| chassis_node_changes.send_replace(()));
+    let cache = Cache::<OVNChassisNode>::new(move |_, new| {
+        if let Some(ip) = new.and_then(OVNChassisNode::ip) {
+            publish_ip.send_replace(Some(ip));
+        }
+        chassis_node_changes.send_replace(());
+    });
     let publish_probes = watch::Sender::new(Probes {
         addresses: read_addresses(),
         ..Probes::default()
@@ -74,10 +82,11 @@ pub async fn run<C: Configurator>(
         C::start(args, node, view.clone(), publish_probes.subscribe());
     let (request_probes, is_frequent) = watch::channel(configurator.needs_frequent_probes());
 
-    let (publish_transfers, transfer_results) = watch::channel(Vec::new());
+    let (publish_transfers, transfer_results) = watch::channel(TransferResults::default());
     let transfers = Transfers {
         identity: Identity::generate().context("cannot generate a key")?,
         port: args.transfer_port.get(),
+        dirs: &node.dirs,
         key: &key,
         cache: &cache,
         changed: chassis_node_changed.clone(),
@@ -184,7 +193,7 @@ struct Reconciler<'a, C> {
     restarts: watch::Receiver<()>,
     observed_sync_generation: watch::Receiver<Option<i64>>,
     stop_request: watch::Receiver<Option<StopRequest>>,
-    transfer_results: watch::Receiver<Vec<TransferResult>>,
+    transfer_results: watch::Receiver<TransferResults>,
     publish_targets: watch::Sender<Vec<Target>>,
     gateway_probes: watch::Receiver<GatewayProbeResults>,
     publish_report: watch::Sender<Option<Report>>,
@@ -256,7 +265,9 @@ impl<C: Configurator> Reconciler<'_, C> {
         }
         let health_due_at = self.inputs.update_health(now);
         let observed_sync_generation = self.sync_gateway_probes();
-        self.inputs.transfer_results = self.transfer_results.borrow_and_update().clone();
+        let results = self.transfer_results.borrow_and_update().clone();
+        self.inputs.transfer_results = results.transfers;
+        self.inputs.failed_transfer_checks = results.failed_checks;
         self.inputs.stop_request = *self.stop_request.borrow_and_update();
         if !self.update_configurator() {
             return Ok(Some(now));

@@ -1,39 +1,48 @@
 //! Runs `status.lifecycle.transfers`: sends the connections of routers that leave this gateway, and
-//! fetches those of routers that arrive.
+//! fetches those of routers that arrive. In between, `status.lifecycle.transferChecks` show whether
+//! that would work.
 //!
 //! The system calls that read and change a large table keep a thread busy for seconds. They run on a
 //! thread of their own, so that they delay no heartbeat and no probe.
 
 mod plan;
+mod tasks;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::net::SocketAddr;
-use std::time::Instant;
+use std::net::{Ipv4Addr, SocketAddr};
 
 use anyhow::Context;
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use ovn_chassis_api::{OVNChassisNode, TransferAction, TransferEndpoint, TransferResult};
-use ovn_chassis_conntrack::{
-    Counts, Host, Identity, Limits, OnConflict, Transfer, Zones, pull, serve,
-};
+use ovn_chassis_conntrack::{Host, Identity, Limits, OnConflict, Transfer, Zones, serve};
 use ovn_chassis_ovsdb::View;
 use ovn_chassis_runtime::k8s::{Cache, ObjectKey};
-use ovn_chassis_runtime::ops::format_error_chain;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::observe::database::next_change;
+use crate::ovs::rundir::RunDirs;
+
+/// The results that the agent reports.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TransferResults {
+    pub transfers: Vec<TransferResult>,
+    pub failed_checks: Vec<TransferResult>,
+}
 
 /// The task that runs the transfers of this node.
 pub struct Transfers<'a> {
     pub identity: Identity,
     pub port: u16,
+    pub dirs: &'a RunDirs,
     pub key: &'a ObjectKey,
     pub cache: &'a Cache<OVNChassisNode>,
     pub changed: watch::Receiver<()>,
     pub view: View,
-    pub publish: &'a watch::Sender<Vec<TransferResult>>,
+    pub publish: &'a watch::Sender<TransferResults>,
 }
 
 impl Transfers<'_> {
@@ -41,6 +50,7 @@ impl Transfers<'_> {
         TransferEndpoint {
             port: self.port.into(),
             fingerprint: self.identity.fingerprint().to_owned(),
+            runs_checks: Some(true),
         }
     }
 
@@ -54,7 +64,7 @@ impl Transfers<'_> {
             {
                 let worker = Worker::start().context("cannot start the thread for transfers")?;
                 self.run_at(address, &worker.handle).await;
-                self.publish.send_replace(Vec::new());
+                self.publish.send_replace(TransferResults::default());
             } else {
                 // The sender outlives this loop, so `changed` cannot fail.
                 let _ = self.changed.changed().await;
@@ -62,13 +72,17 @@ impl Transfers<'_> {
         }
     }
 
-    /// Returns this node's address while it has transfers.
+    /// Returns this node's address while it has transfers or checks.
     fn find_address(&self, node: &OVNChassisNode) -> Option<SocketAddr> {
-        let address = SocketAddr::new(node.transfer_ip()?, self.port);
-        (!node.lifecycle().transfers.is_empty()).then_some(address)
+        let lifecycle = node.lifecycle();
+        let is_idle =
+            lifecycle.transfers.is_empty() && lifecycle.placement.transfer_checks.is_empty();
+        // A node without an address is only ever asked to count its connections.
+        let ip = node.ip().unwrap_or(Ipv4Addr::LOCALHOST.into());
+        (node.transfers_connections() && !is_idle).then_some(SocketAddr::new(ip, self.port))
     }
 
-    /// Returns once no transfer is left, or the address has changed.
+    /// Returns once nothing is left to do, or the address has changed.
     async fn run_at(&mut self, address: SocketAddr, worker: &Handle) {
         let (publish_zones, zones) = watch::channel(self.read_zones());
         let (publish_offers, offers) = watch::channel(Vec::new());
@@ -79,26 +93,61 @@ impl Transfers<'_> {
             limits: Limits::default(),
         };
         worker.spawn(serve(host.clone(), offers));
-        let mut pulls = Pulls::default();
+        let mut transfers = Tasks::default();
+        let mut checks = Tasks::default();
 
         while let Some(node) = self.cache.get(self.key)
             && self.find_address(&node) == Some(address)
         {
-            publish_offers.send_replace(select(&node, TransferAction::is_source).collect());
-            pulls.sync(&host, &node, worker);
+            publish_offers.send_replace(list_offers(&node).collect());
+            transfers.sync(self.list_work(&host, &node), worker);
+            let failed_checks = self.publish.borrow().failed_checks.clone();
+            let next_checks = list_checks(&node).map(|check| {
+                let last = failed_checks.iter().find(|last| last.id == check.id);
+                let id = check.id.clone();
+                let work = tasks::await_change(host.clone(), check, last.cloned());
+                (id, work.boxed())
+            });
+            checks.sync(next_checks, worker);
 
             tokio::select! {
                 _ = self.changed.changed() => {}
                 () = next_change(&mut self.view) => {
                     publish_zones.send_replace(self.read_zones());
                 }
-                // A transfer that was withdrawn has no result.
-                Some(result) = pulls.tasks.join_next() => self.publish.send_modify(|results| {
-                    results.extend(result);
-                    results.retain(|result| pulls.started.contains_key(&result.id));
+                // A task that was withdrawn has no result.
+                Some(result) = transfers.running.join_next() => self.publish.send_modify(|all| {
+                    all.transfers.extend(result);
+                    all.transfers.retain(|result| transfers.started.contains_key(&result.id));
+                }),
+                Some(result) = checks.running.join_next() => self.publish.send_modify(|all| {
+                    if let Ok(result) = &result {
+                        // The next iteration starts it again.
+                        checks.started.remove(&result.id);
+                    }
+                    all.failed_checks.retain(|other| checks.started.contains_key(&other.id));
+                    all.failed_checks.extend(result.ok().filter(|new| new.problem.is_some()));
                 }),
             }
         }
+    }
+
+    /// Returns the ID and the work of each transfer that has its result on this node.
+    fn list_work(&self, host: &Host, node: &OVNChassisNode) -> impl Iterator<Item = Work> {
+        node.lifecycle().transfers.iter().filter_map(|assigned| {
+            let host = host.clone();
+            let on_conflict = match assigned.action {
+                TransferAction::Send | TransferAction::SendAndDelete => return None,
+                TransferAction::Replace => OnConflict::Replace,
+                TransferAction::Add => OnConflict::Keep,
+                TransferAction::Count => {
+                    let work = tasks::count(host, self.dirs.clone(), assigned.clone());
+                    return Some((assigned.id.clone(), work.boxed()));
+                }
+            };
+            let work = tasks::fetch(host, plan::parse_transfer(assigned)?, on_conflict);
+            Some((assigned.id.clone(), work.boxed()))
+        })
     }
 
     /// No zone is known while the database is unreachable.
@@ -139,54 +188,40 @@ impl Drop for Worker {
     }
 }
 
-fn select(
-    node: &OVNChassisNode,
-    is_selected: impl Fn(TransferAction) -> bool,
-) -> impl Iterator<Item = Transfer> {
-    let transfers = node.lifecycle().transfers.iter();
-    let selected = transfers.filter(move |transfer| is_selected(transfer.action));
-    selected.filter_map(plan::parse_transfer)
+fn list_checks(node: &OVNChassisNode) -> impl Iterator<Item = Transfer> {
+    let checks = node.lifecycle().placement.transfer_checks.iter();
+    checks.filter_map(plan::parse_check)
 }
 
-/// The transfers to this node.
+/// Returns what other gateways may fetch from this one.
+fn list_offers(node: &OVNChassisNode) -> impl Iterator<Item = Transfer> {
+    let transfers = node.lifecycle().transfers.iter();
+    let outgoing = transfers.filter(|transfer| transfer.action.is_source());
+    outgoing
+        .filter_map(plan::parse_transfer)
+        .chain(list_checks(node))
+}
+
+/// An ID, and what to do for it.
+type Work = (String, BoxFuture<'static, TransferResult>);
+
+/// Tasks that each run once.
 #[derive(Default)]
-struct Pulls {
-    tasks: JoinSet<TransferResult>,
+struct Tasks {
+    running: JoinSet<TransferResult>,
     /// By ID, including those that have ended.
     started: BTreeMap<String, AbortHandle>,
 }
 
-impl Pulls {
-    /// Starts the transfers that are new, and stops those that were withdrawn.
-    fn sync(&mut self, host: &Host, node: &OVNChassisNode, worker: &Handle) {
+impl Tasks {
+    /// Starts the tasks that are new, and stops those that were withdrawn.
+    fn sync(&mut self, listed: impl Iterator<Item = Work>, worker: &Handle) {
         let mut withdrawn = std::mem::take(&mut self.started);
-        for (action, on_conflict) in [
-            (TransferAction::Replace, OnConflict::Replace),
-            (TransferAction::Add, OnConflict::Keep),
-        ] {
-            for transfer in select(node, |other| other == action) {
-                let id = transfer.id.clone();
-                let work = fetch(host.clone(), transfer, on_conflict);
-                let start = || self.tasks.spawn_on(work, worker);
-                let task = withdrawn.remove(&id).unwrap_or_else(start);
-                self.started.insert(id, task);
-            }
+        for (id, work) in listed {
+            let start = || self.running.spawn_on(work, worker);
+            let task = withdrawn.remove(&id).unwrap_or_else(start);
+            self.started.insert(id, task);
         }
         withdrawn.values().for_each(AbortHandle::abort);
     }
-}
-
-async fn fetch(host: Host, transfer: Transfer, on_conflict: OnConflict) -> TransferResult {
-    let start = Instant::now();
-    let mut counts = Counts::default();
-    let error = pull(&host, &transfer, on_conflict, &mut counts).await.err();
-
-    let source = transfer.address;
-    let duration = start.elapsed();
-    tracing::info!("connections from {source} after {duration:.1?}: {counts:?}");
-    if let Some(error) = &error {
-        let error = format_error_chain(error);
-        tracing::warn!("cannot transfer all connections from {source}: {error}");
-    }
-    plan::build_result(transfer.id, counts, error.as_ref())
 }

@@ -1,12 +1,20 @@
 //! Translates between OVN's routers and the zones of a transfer. Pure.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ovn_chassis_api::{ConnectionTransfer, TransferAction, TransferProblem, TransferResult};
+use ovn_chassis_api::{
+    ConnectionTransfer, TransferAction, TransferCheck, TransferProblem, TransferResult,
+};
 use ovn_chassis_conntrack::{Counts, PullError, Transfer, Zones};
 use ovn_chassis_ovsdb::Replica;
 
 use crate::ovs::datapath::integration_bridge;
+
+/// A router has one zone for SNAT, and one for DNAT and load balancers.
+const ZONE_SUFFIXES: [&str; 2] = ["_snat", "_dnat"];
+/// Longer than the wait for the connection, so that a firewall is reported as `Unreachable`.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// Returns the zones that `ovn-controller` has allocated, or `None` if the integration bridge does
 /// not use the kernel datapath. See `external_ids:ct-zone-*` in ovn-controller(8).
@@ -24,15 +32,41 @@ pub fn parse_zones(replica: &Replica) -> Option<Zones> {
     Some(zones.collect())
 }
 
-/// A router has one zone for SNAT, and one for DNAT and load balancers.
-pub fn parse_transfer(assigned: &ConnectionTransfer) -> Option<Transfer> {
-    let routers = assigned.routers.iter();
-    let zones = routers.flat_map(|router| [format!("{router}_snat"), format!("{router}_dnat")]);
+fn list_zones(routers: &[String]) -> impl Iterator<Item = String> {
+    let routers = routers.iter();
+    routers.flat_map(|router| ZONE_SUFFIXES.map(|suffix| format!("{router}{suffix}")))
+}
+
+/// Returns the zones that may have connections of the routers. If one has no zone under its name,
+/// as before OVN 23.06.1, that is the zone of any router.
+pub fn select_zones(zones: &Zones, routers: &[String]) -> BTreeSet<u16> {
+    let named: Option<_> = list_zones(routers)
+        .map(|name| zones.number(&name))
+        .collect();
+    named.unwrap_or_else(|| {
+        let is_of_router = |name: &str| ZONE_SUFFIXES.iter().any(|end| name.ends_with(end));
+        let of_routers = zones.iter().filter(|(name, _)| is_of_router(name));
+        of_routers.map(|(_, number)| number).collect()
+    })
+}
+
+pub fn parse_check(assigned: &TransferCheck) -> Option<Transfer> {
     Some(Transfer {
         id: assigned.id.clone(),
         address: assigned.address.parse().ok()?,
         fingerprint: assigned.fingerprint.clone(),
-        zones: zones.collect(),
+        zones: BTreeSet::new(),
+        timeout: CHECK_TIMEOUT,
+        is_final: false,
+    })
+}
+
+pub fn parse_transfer(assigned: &ConnectionTransfer) -> Option<Transfer> {
+    Some(Transfer {
+        id: assigned.id.clone(),
+        address: assigned.address.parse().ok()?,
+        fingerprint: assigned.fingerprint.clone(),
+        zones: list_zones(&assigned.routers).collect(),
         timeout: Duration::from_secs(assigned.timeout_seconds.try_into().ok()?),
         is_final: assigned.action == TransferAction::SendAndDelete,
     })
@@ -48,6 +82,7 @@ pub fn build_result(id: String, counts: Counts, error: Option<&PullError>) -> Tr
         Some(PullError::SourceUnavailable | PullError::Table(_)) => {
             Some(TransferProblem::ConntrackUnavailable)
         }
+        Some(PullError::TableFull) => Some(TransferProblem::TableFull),
         _ if counts.without_room > 0 => Some(TransferProblem::TableFull),
         Some(PullError::SourceLacksZones) => Some(TransferProblem::ZoneMissing),
         None if counts.without_zone > 0 => Some(TransferProblem::ZoneMissing),

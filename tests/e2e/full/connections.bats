@@ -5,6 +5,9 @@ source "$BATS_TEST_DIRNAME/../sidecar.bash"
 
 KINDS=(download=2 ipv6=2 remapped=2 balanced=24 forwarded=2 udp=2)
 
+# The OVNChassis has nothing but databases, pods and selectors.
+EXAMPLE_FILTER=/probe:/d
+
 setup_file() {
   deploy_nodes
   "$BENCH/topology/services"
@@ -39,9 +42,9 @@ time.sleep($2)' >/tmp/stall.log 2>&1 </dev/null &
 
   assert_output 'no transfer had a problem' '' \
     k get events --field-selector reason=ConnectionsNotTransferred -o jsonpath='{.items[*].message}'
-  for node in node-a node-b; do
-    eventually 30 "$node has closed its port" output_is '' guest-exec -n $node 'ss -Hltn sport 9479'
-  done
+  assert_output 'the agent listens on the address of its node only' \
+    "$(node_address node-a):9478 $(node_address node-a):9479" \
+    guest-exec -n node-a "ss -Hltnp | awk '/ovn-chassis/ {print \$4}' | sort | xargs"
 }
 
 @test "a gateway whose switch is busy for longer than a restart keeps its port and its connections" {
@@ -63,7 +66,7 @@ time.sleep($2)' >/tmp/stall.log 2>&1 </dev/null &
   assert_loss "north-south=$MAX_PLANNED_LOSS"
 }
 
-@test "without the field, a park ends every connection" {
+@test "with transfers turned off, a park ends every connection" {
   defer set_transfer true
   set_transfer false
   flush_standby
@@ -75,16 +78,25 @@ time.sleep($2)' >/tmp/stall.log 2>&1 </dev/null &
   assert_output 'no connection works' "${KINDS[*]/=/=0/}" connections check 20
 }
 
-@test "a firewall between the gateways does not stop a park, and the return saves the connections" {
+@test "a firewall between the gateways shows in status, and blocks a park until it is gone" {
   defer guest-exec -n node-a 'nft delete table firewall'
   guest-exec -n node-a \
     'nft "table firewall { chain input { type filter hook input priority 0; tcp dport 9479 drop; }; }"'
   open_connections download=2 remapped=2
   start_flows 'north-south:vm3>outside'
+  cause='Unreachable from node-a to node-b: allow TCP'
+  eventually 60 'the cause is reported' output_matches "$cause" chassis_condition GatewaysReady
 
-  move park 'transferred 0 connections, incomplete for [0-9]+ routers?; Unreachable from node-a to node-b: allow TCP'
-  move unpark 'transferred [1-9]'
-
-  assert_loss "north-south=$MAX_PLANNED_LOSS"
+  defer ovn-chassis unpark node-a
+  if refusal=$(ovn-chassis park node-a 2>&1); then
+    fail "the park was not blocked: $refusal"
+  fi
+  assert_matches 'the park names the cause' "connections cannot be copied; $cause" "$refusal"
   assert_connections_work
+
+  guest-exec -n node-a 'nft flush table firewall'
+  wait_for_phase node-a Parked
+  assert_output 'node-b hosts the port' "$(chassis_uuid node-b)" active_chassis
+  assert_connections_work
+  assert_loss "north-south=$MAX_PLANNED_LOSS"
 }

@@ -4,6 +4,9 @@
 
 source "$BATS_TEST_DIRNAME/../sidecar.bash"
 
+# The OVNChassis has nothing but databases, pods and selectors.
+EXAMPLE_FILTER=/probe:/d
+
 setup_file() { deploy_nodes; }
 
 system() { kubectl -n ovn-chassis-system "$@"; }

@@ -1,6 +1,7 @@
 #!/usr/bin/env bats
 # The example in manifests/sidecar with hostPID, a liveness probe, and a script that runs
-# ovs-vswitchd in the background and cleans up on SIGTERM. The last test removes node-a.
+# ovs-vswitchd in the background and cleans up on SIGTERM. It selects the chassis label, and so stops
+# before its node is drained. The last test removes node-a.
 
 source "$BATS_TEST_DIRNAME/../sidecar.bash"
 
@@ -8,6 +9,7 @@ SCRIPT="rm -f /run/openvswitch/dead; trap 'ovs-appctl exit --cleanup' TERM"
 SCRIPT+='; /usr/share/openvswitch/scripts/ovs-ctl start --no-ovsdb-server --no-mlockall; sleep infinity'
 PROBE='{exec: {command: [test, "!", -e, /run/openvswitch/dead]}, timeoutSeconds: 30, failureThreshold: 1}'
 EXAMPLE_FILTER="s|^( *)hostNetwork: true|&\n\1hostPID: true|
+  s|ovn.openstack.c5c3.io/chassis-owner|$CHASSIS_LABEL|
   s|^( *)args: .ovs-vswitchd.*|\1args: [sh, -c, \"$SCRIPT\"]\n\1livenessProbe: $PROBE|"
 
 setup_file() { deploy_nodes; }

@@ -50,3 +50,21 @@ setup_file() { deploy_nodes; }
   take_bundle
   assert_bundle_is_complete
 }
+
+@test "removed labels and a deleted OVNChassis stop no daemon" {
+  pods=$(get_pods -o name)
+  start_flows 'east-west:vm1>vm2' 'north-south:vm3>outside'
+
+  kubectl label nodes node-a node-c "$CHASSIS_LABEL-"
+  eventually 60 'the removal is blocked' output_matches 'keeping' chassis_condition NodesReady
+  kubectl label nodes node-a node-c "$CHASSIS_LABEL=true"
+  wait_for_recovery
+  k delete ovnchassis "$CHASSIS" --timeout=120s
+
+  assert_output 'all nodes are still selected' 3 \
+    k get daemonset/chassis -o jsonpath='{.status.desiredNumberScheduled}'
+  print_example | kubectl apply -f -
+  wait_for_example
+  assert_output 'the pods are the same' "$pods" get_pods -o name
+  assert_loss east-west=0 "north-south=$MAX_PLANNED_LOSS"
+}

@@ -49,14 +49,6 @@ impl Machine {
             && !self.has(&[Fault::Tunnels, Fault::Switch])
     }
 
-    /// Whether it has lost its uplink in a way that only its probe shows.
-    pub fn fails_only_probe(&self) -> bool {
-        self.has_switch()
-            && !self.is_uplink_cut
-            && self.has(&[Fault::Switch])
-            && !self.has(&[Fault::Tunnels])
-    }
-
     pub fn has_switch(&self) -> bool {
         matches!(self.phase, PodPhase::Running | PodPhase::Terminating)
     }

@@ -1,5 +1,5 @@
 //! The DaemonSet of `manifests/sidecar`, as the controller of Kubernetes would run it. It selects
-//! nodes by the chassis label, and has the default strategy: `RollingUpdate` with `maxUnavailable`
+//! nodes by the owner label, and has the default strategy: `RollingUpdate` with `maxUnavailable`
 //! 1.
 
 use std::collections::BTreeMap;
@@ -9,9 +9,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use test_support::central::Topology;
 use test_support::kube_api::NODE;
-use test_support::node::SimNode;
 use test_support::sidecar::read_example;
-use test_support::world::{CHASSIS_LABEL, World};
+use test_support::world::{OWNER_LABEL, World};
 
 use super::cluster::Machine;
 use super::kubelet::Pod;
@@ -101,10 +100,7 @@ impl Pods for DaemonSet {
         world
     }
 
-    fn install(world: &World, mut drain: Value, revision: &Revision) -> Self {
-        // `transferConnections` is left out, because the nodes share one kernel and its conntrack
-        // table.
-        drain["onCordon"] = read_spec("ovnchassis.yaml")["drain"]["onCordon"].take();
+    fn install(world: &World, drain: Value, revision: &Revision) -> Self {
         let mapping = topology::bridge_mapping(revision);
         world.create_chassis(json!({"bridgeMappings": [mapping], "drain": drain}));
 
@@ -144,9 +140,6 @@ impl Pods for DaemonSet {
         if !is_selected {
             machine.phase = PodPhase::Absent;
             return;
-        }
-        if self.template.is_good {
-            delete_misspelled_baseline(world.node(node), self.template.network);
         }
         // The harness has started a database of its own.
         world.node_mut(node).database.kill();
@@ -204,21 +197,7 @@ impl Pods for DaemonSet {
 
 fn is_selected(world: &World, node: &str) -> bool {
     let node = world.kube.get(NODE, "", node).unwrap_or_default();
-    node["metadata"]["labels"][CHASSIS_LABEL] == "true"
-}
-
-/// The first pod after a reboot has no baseline, so it can become ready with a misspelled network.
-/// The corrected pod then needs the remedy in `docs/troubleshooting.md`.
-fn delete_misspelled_baseline(node: &SimNode, network: &str) {
-    let file = node.run_dir.join("baseline");
-    let Ok(text) = fs::read_to_string(&file) else {
-        return;
-    };
-    let baseline: Value = serde_json::from_str(&text).unwrap();
-    let mut names = baseline["networks"].as_object().unwrap().keys();
-    if names.any(|name| name != network) {
-        fs::remove_file(file).unwrap();
-    }
+    node["metadata"]["labels"][OWNER_LABEL].is_string()
 }
 
 /// Returns the spec of an object of the example.

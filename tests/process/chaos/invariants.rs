@@ -156,13 +156,8 @@ impl Invariants {
 
         // Nothing moves off a gateway that cannot report, or to one that hangs.
         let mut gateways = state.priorities.keys();
-        let is_impaired = gateways.any(|node| snapshot.nodes[node].is_impaired);
-        // A failed probe alone moves no port to a gateway in hold-down (docs/failover.md, rule 5).
-        let host = state.bound_to.map(|node| &snapshot.nodes[node]);
-        let mut successors = working.iter().map(|node| &snapshot.nodes[node]);
-        let awaits_hold_down = host.is_some_and(|host| host.fails_only_probe)
-            && successors.all(|node| node.is_in_hold_down);
-        let is_down = !is_served && !working.is_empty() && !is_impaired && !awaits_hold_down;
+        let has_excuse = gateways.any(|node| snapshot.nodes[node].is_impaired);
+        let is_down = !is_served && !working.is_empty() && !has_excuse;
         self.outages.update(port, is_down, snapshot.at);
         assert!(
             !self.outages.has_lasted(port, OUTAGE_TIMEOUT, snapshot.at),

@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufReader, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
-use k8s_openapi::jiff::Timestamp;
 use serde_json::{Deserializer, Value, json};
 use test_support::central::Database;
 use test_support::kube_api::condition;
@@ -57,10 +56,6 @@ pub struct NodeState {
     pub is_connected: bool,
     /// See [`Machine::is_impaired`].
     pub is_impaired: bool,
-    /// See [`Machine::fails_only_probe`].
-    pub fails_only_probe: bool,
-    /// Whether it is parked after a failure, and its hold-down time has yet to start or to end.
-    pub is_in_hold_down: bool,
     pub is_terminating: bool,
     pub deleted_at: Option<Instant>,
     pub has_gateway_flag: bool,
@@ -203,26 +198,17 @@ fn read_node(
     let has_good_settings = applied_revision.is_some_and(|index| cluster.revisions[index].is_good);
     NodeState {
         update: cluster.pods.read_update(name, &chassis_node),
-        is_in_hold_down: is_in_hold_down(&chassis_node["status"]["lifecycle"]),
         chassis_node,
         system_id: system_id.to_owned(),
         is_registered,
         is_connected,
         is_impaired: machine.is_impaired(),
-        fails_only_probe: machine.fails_only_probe(),
         is_terminating: matches!(machine.phase, PodPhase::Terminating | PodPhase::Stopped),
         deleted_at: machine.deleted_at,
         has_gateway_flag: cms_options.contains("enable-chassis-as-gw"),
         applied_revision,
         can_forward: is_registered && is_connected && machine.has_switch() && has_good_settings,
     }
-}
-
-fn is_in_hold_down(lifecycle: &Value) -> bool {
-    let now = Timestamp::try_from(SystemTime::now()).unwrap();
-    let parking = &lifecycle["parking"];
-    let until: Option<Timestamp> = parking["until"].as_str().map(|time| time.parse().unwrap());
-    lifecycle["holdDown"].is_object() && parking.is_object() && until.is_none_or(|end| now < end)
 }
 
 fn find_priorities(

@@ -358,8 +358,9 @@ fn unsupported_chassis_are_skipped() {
     poll_until("the node's entry", DEFAULT_TIMEOUT, || {
         world.node_status(NODE).ok_or("missing")
     });
-    let remote_nodes = json!({"nodes": [{"name": NODE}]});
-    operator.merge_status(OVN_CHASSIS, namespace, "a-remote", remote_nodes);
+    let remote_nodes = json!({"nodes": [{"name": NODE, "fabric": true}]});
+    let remote = operator.merge_status(OVN_CHASSIS, namespace, "a-remote", remote_nodes);
+    assert_eq!(remote["status"]["nodes"][0]["fabric"], true);
     run_script(&world, &format!("ovn-chassis park {NODE}")).unwrap();
 }
 

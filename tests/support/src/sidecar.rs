@@ -1,23 +1,15 @@
 //! What a user provides in sidecar mode: permissions, pods and the settings of the nodes. The
 //! permissions are those of the example in `manifests/sidecar`.
 
-use std::pin::pin;
-use std::time::Duration;
-
-use axum::http::Request;
-use futures::StreamExt;
 use kube::core::WatchEvent;
 use serde_json::{Value, json};
-use tokio::task::JoinHandle;
 
 use crate::daemon::DaemonCommand;
 use crate::kube_api::{JSON, KubeApi, NODE, POD, ROLE, ROLE_BINDING, SERVICE_ACCOUNT};
-use crate::kubelet::POD_IMAGE;
+use crate::kubelet::{Component, POD_IMAGE};
 use crate::node::SimNode;
 use crate::world::{CLIENT_SECRET, LOG_FILTER, OWNER_LABEL, World, hash8};
-use crate::{binaries, repository_root, runtime};
-
-const RECONNECT_DELAY: Duration = Duration::from_millis(200);
+use crate::{binaries, repository_root};
 
 /// Returns the contents of a file of the example.
 pub fn read_example(file: &str) -> String {
@@ -79,47 +71,25 @@ pub fn grant_permissions(kube: &KubeApi, namespace: &str) {
 }
 
 /// Deletes the pod of each node that is deleted or loses the owner label, as a DaemonSet that
-/// selects on this label would. Stops when it is dropped.
+/// selects on this label would.
 ///
 /// It runs no hooks. A test of those calls [`World::keep_pods`], and stops the pod itself.
-pub(crate) struct PodCollector(JoinHandle<()>);
-
-impl PodCollector {
-    pub(crate) fn start(kube: KubeApi, namespace: String) -> Self {
-        Self(runtime().spawn(async move {
-            loop {
-                collect_pods(&kube, &namespace).await;
-                tokio::time::sleep(RECONNECT_DELAY).await;
-            }
-        }))
-    }
-}
-
-impl Drop for PodCollector {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
-
-/// Returns when the watch ends. It reports a Node that stops matching its selector as deleted.
-async fn collect_pods(kube: &KubeApi, namespace: &str) {
+pub(crate) fn collect_pods(kube: KubeApi, namespace: String) -> Component {
+    // The watch reports a Node that stops matching its selector as deleted.
     let uri = format!("{}?watch=1&labelSelector={OWNER_LABEL}", NODE.path("", ""));
-    let request = Request::get(uri).body(Vec::new()).expect("invalid request");
-    let Ok(events) = kube.client.request_events::<Value>(request).await else {
-        return;
-    };
-
-    let mut events = pin!(events);
-    while let Some(event) = events.next().await {
-        let Ok(WatchEvent::Deleted(node)) = event else {
-            continue;
-        };
-        let name = pod_name(node["metadata"]["name"].as_str().unwrap_or_default());
-        let options = json!({"gracePeriodSeconds": 0});
-        let path = POD.path(namespace, &name);
-        // The node may have no pod.
-        let _ = kube.send("DELETE", &path, JSON, Some(&options)).await;
-    }
+    Component::start(kube, uri, move |kube, event| {
+        let namespace = namespace.clone();
+        async move {
+            let WatchEvent::Deleted(node) = event else {
+                return;
+            };
+            let name = pod_name(node["metadata"]["name"].as_str().unwrap_or_default());
+            let options = json!({"gracePeriodSeconds": 0});
+            let path = POD.path(&namespace, &name);
+            // The node may have no pod.
+            let _ = kube.send("DELETE", &path, JSON, Some(&options)).await;
+        }
+    })
 }
 
 impl World {

@@ -16,12 +16,12 @@ use crate::kube_api::{
     self, JOB, KubeApi, LEASE, NAMESPACE, NODE, OVN_CENTRAL, OVN_CHASSIS, OVN_CHASSIS_NODE, SECRET,
     SERVICE_ACCOUNT,
 };
+use crate::kubelet::{Component, run_blockers};
 use crate::node::SimNode;
 use crate::recorder::Recorder;
 use crate::scratch::ScratchDir;
-use crate::sidecar::{self, PodCollector};
 use crate::timers::{SHORT_TIMERS, Timer};
-use crate::{Mode, binaries, scratch};
+use crate::{Mode, binaries, scratch, sidecar};
 
 pub const CHASSIS_LABEL: &str = "openstack.c5c3.io/chassis";
 pub const ALLOW_LEAVING_ANNOTATION: &str = "ovn.openstack.c5c3.io/allow-leaving";
@@ -45,7 +45,8 @@ const MAX_LABEL_VALUE_LENGTH: usize = 63;
 pub struct World {
     pub controllers: Vec<Daemon>,
     pub nodes: BTreeMap<String, SimNode>,
-    pub(crate) pod_collector: Option<PodCollector>,
+    pub(crate) pod_collector: Option<Component>,
+    pub(crate) blocker_kubelet: Option<Component>,
     pub recorder: Recorder,
     pub central: Central,
     /// A client with administrator permissions.
@@ -115,10 +116,11 @@ impl World {
         let directory = ScratchDir::new(&format!("w{id}"));
         let kube = pooled.admin.clone();
         prepare_namespace(&kube, namespace);
+        prepare_namespace(&kube, SYSTEM_NAMESPACE);
         let mut pod_collector = None;
         if mode == Mode::Sidecar {
             sidecar::grant_permissions(&kube, namespace);
-            pod_collector = Some(PodCollector::start(kube.clone(), namespace.to_owned()));
+            pod_collector = Some(sidecar::collect_pods(kube.clone(), namespace.to_owned()));
         }
 
         let recorder = Recorder::start(&kube, namespace, &[OVN_CHASSIS, OVN_CHASSIS_NODE, JOB]);
@@ -127,6 +129,7 @@ impl World {
             controllers: Vec::new(),
             nodes: BTreeMap::new(),
             pod_collector,
+            blocker_kubelet: Some(run_blockers(kube.clone())),
             recorder,
             central,
             kube,
@@ -237,6 +240,13 @@ impl World {
             "spec": Self::chassis_spec_for(self.mode, &self.central_name, &overrides),
         });
         self.kube.create(OVN_CHASSIS, &self.namespace, chassis)
+    }
+
+    /// Lets a drain remove the last gateway of a port.
+    pub fn let_last_gateway_leave(&self) {
+        let patch = json!({"spec": {"drain": {"lastGateway": "Proceed"}}});
+        self.kube
+            .merge(OVN_CHASSIS, &self.namespace, &self.chassis, patch);
     }
 
     /// Creates a Node and starts its Open vSwitch database, but no agent. In sidecar mode, it also
@@ -450,9 +460,11 @@ impl World {
         self.report_idle(node);
     }
 
-    /// Answers all future sync requests on behalf of the node's agent, which must be stopped.
+    /// Answers all future sync requests on behalf of the node's agent, which must be stopped. It
+    /// then takes no part in transfers either.
     pub fn report_idle(&self, node: &str) {
-        self.merge_node_status(node, json!({"observedSyncGeneration": i32::MAX}));
+        let status = json!({"observedSyncGeneration": i32::MAX, "transferEndpoint": null});
+        self.merge_node_status(node, status);
     }
 
     /// Merges `status` into the status of a node's OVNChassisNode.

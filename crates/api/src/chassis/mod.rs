@@ -191,8 +191,8 @@ pub struct OVNChassisSpec {
     pub tolerations: Vec<Toleration>,
 
     /// Maps physical networks to bridges (`external_ids:ovn-bridge-mappings`). Missing bridges are
-    /// created. With `externalPods`, this only lists the networks whose failure moves gateway
-    /// ports.
+    /// created. With `externalPods`, nothing is mapped or created, and a network needs an entry
+    /// only for its `probe`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
     #[x_kube(validation = Rule::new("self.all(m, self.exists_one(n, n.physicalNetwork == \
@@ -395,32 +395,28 @@ impl OVNChassis {
         }
     }
 
-    /// Whether cordoning a gateway moves its traffic away.
-    pub fn parks_on_cordon(&self) -> bool {
-        self.spec
-            .drain
-            .as_ref()
-            .is_some_and(|drain| drain.on_cordon == OnCordon::MoveGateways)
+    fn drain_policy(&self) -> DrainPolicy {
+        self.spec.drain.clone().unwrap_or_default()
     }
 
-    /// `spec.drain.transferConnections`.
+    /// Whether cordoning a gateway moves its traffic away.
+    pub fn parks_on_cordon(&self) -> bool {
+        self.drain_policy().on_cordon != Some(OnCordon::Ignore)
+    }
+
+    /// Whether a planned move copies the connections of its routers.
     pub fn transfers_connections(&self) -> bool {
-        let drain = self.spec.drain.as_ref();
-        drain.is_some_and(|drain| drain.transfer_connections)
+        self.drain_policy().transfer_connections != Some(false)
     }
 
     /// Whether a gateway that stops forwarding loses its ports.
     pub fn fails_over(&self) -> bool {
-        self.spec
-            .drain
-            .as_ref()
-            .is_none_or(|drain| drain.on_failure == OnFailure::MoveGateways)
+        self.drain_policy().on_failure == OnFailure::MoveGateways
     }
 
-    /// The value of `spec.drain.lastGateway`.
-    pub fn last_gateway(&self) -> LastGateway {
-        let drain = self.spec.drain.as_ref();
-        drain.map(|drain| drain.last_gateway).unwrap_or_default()
+    /// The value of `spec.drain.lastGateway`. Its default depends on the nodes.
+    pub fn last_gateway(&self) -> Option<LastGateway> {
+        self.drain_policy().last_gateway
     }
 
     /// The status, or an empty one if the controller has not written it yet.
@@ -541,30 +537,30 @@ impl OVNChassisSpec {
 }
 
 /// Policy for draining gateways.
+// The API server stores the defaults of a schema, and they then look like the user's choice.
+#[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DrainPolicy {
-    /// What to do if a drain would leave ports without a gateway. `Proceed` reports the ports and
-    /// continues. `Block` stops before anything is removed, and with `onCordon: MoveGateways` also
-    /// blocks `kubectl drain`. Defaults to `Proceed`.
-    #[serde(default)]
-    pub last_gateway: LastGateway,
+    /// What to do if a drain, or `kubectl drain`, would leave ports without a working gateway.
+    /// `Block` waits before anything is removed. `Proceed` reports the ports and continues.
+    /// Defaults to `Block`, except for the only gateway node and while this object is being
+    /// deleted.
+    pub last_gateway: Option<LastGateway>,
     /// What to do when a gateway is cordoned (`kubectl cordon`, `kubectl drain`). `MoveGateways`
     /// moves its traffic to other gateways until the node is uncordoned and healthy, and keeps its
     /// gateway rows and registration. `kubectl drain` waits until the traffic has moved. `Ignore`
-    /// does nothing. Defaults to `Ignore`.
-    #[serde(default)]
-    pub on_cordon: OnCordon,
+    /// does nothing. Defaults to `MoveGateways`.
+    pub on_cordon: Option<OnCordon>,
     /// What to do when a gateway stops forwarding, for example because it has lost an uplink.
     /// `MoveGateways` immediately moves its traffic to healthy gateways, and moves it back after a
     /// hold-down time. `Ignore` only reports the failure. Defaults to `MoveGateways`.
     #[serde(default)]
     pub on_failure: OnFailure,
     /// Whether a planned move copies the NAT and load balancer connections of each router to its
-    /// new gateway, so that they survive. Gateways then listen on TCP port 9479 during a move.
-    /// Defaults to `false`.
-    #[serde(default, skip_serializing_if = "is_false")]
-    pub transfer_connections: bool,
+    /// new gateway, so that they survive. Gateways listen on TCP port 9479 for that. If it fails,
+    /// a park, a cordon or a return waits. Defaults to `true`.
+    pub transfer_connections: Option<bool>,
 }
 
 /// What happens to the traffic of a gateway that has stopped forwarding.
@@ -576,17 +572,15 @@ pub enum OnFailure {
 }
 
 /// What happens to the gateway traffic of a cordoned node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum OnCordon {
-    #[default]
     Ignore,
     MoveGateways,
 }
 
 /// What happens when the last gateway of a port is drained.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum LastGateway {
-    #[default]
     Proceed,
     Block,
 }

@@ -86,6 +86,9 @@ pub struct NodeRecord {
     /// Whether the databases confirmed that the node has no gateway assignments left.
     #[serde(default, skip_serializing_if = "is_false")]
     pub gateway_evacuated: bool,
+    /// Preserved for CobaltCore's operator, which sets it while the node may have fabric devices.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub fabric: bool,
     /// Whether the node is being deregistered because it lost its chassis label or was deleted.
     #[serde(default, skip_serializing_if = "is_false")]
     pub leaving: bool,

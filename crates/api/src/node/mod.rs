@@ -1,6 +1,7 @@
 //! The `OVNChassisNode` resource, the only channel between the controller and a node's agent.
 
 pub mod announcement;
+pub mod baseline;
 pub mod gateway_flag;
 pub mod lifecycle;
 pub mod placement;
@@ -21,6 +22,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 
+use self::baseline::Baseline;
 use self::gateway_flag::{GATEWAY_OPTION, GatewayFlag};
 use self::lifecycle::Lifecycle;
 use self::placement::ParkingCause;
@@ -194,6 +196,11 @@ pub struct OVNChassisNodeSpec {
 }
 
 impl OVNChassisNodeSpec {
+    /// Whether the node is a gateway, is about to become one, or has yet to give up its flag.
+    pub fn is_gateway(&self) -> bool {
+        self.role == Role::Gateway || self.gateway_flag.is_set()
+    }
+
     /// The value for `external_ids:ovn-remote`.
     pub fn southbound_servers(&self) -> Option<&String> {
         let members = self.ovn_remote_members.as_ref();
@@ -405,10 +412,27 @@ impl OVNChassisNode {
         (response.id == self.stop_request()?.id).then_some(response)
     }
 
-    /// The address from and to which the node transfers connections, if it does.
-    pub fn transfer_ip(&self) -> Option<IpAddr> {
-        let ip = self.spec.node_ip.as_ref()?.parse().ok()?;
-        (self.spec.transfer_connections && self.may_host_ports()).then_some(ip)
+    /// Whether the node's agent has to take part in transfers of connections.
+    pub fn transfers_connections(&self) -> bool {
+        self.spec.transfer_connections && self.may_host_ports()
+    }
+
+    /// `spec.nodeIP`.
+    pub fn ip(&self) -> Option<IpAddr> {
+        self.spec.node_ip.as_ref()?.parse().ok()
+    }
+
+    /// `status.transferEndpoint`, while the node takes part in transfers.
+    pub fn transfer_endpoint(&self) -> Option<&TransferEndpoint> {
+        let endpoint = self.status.as_ref()?.transfer_endpoint.as_ref();
+        endpoint.filter(|_| self.transfers_connections())
+    }
+
+    /// `status.failedTransferChecks`.
+    pub fn failed_transfer_checks(&self) -> &[TransferResult] {
+        self.status
+            .as_ref()
+            .map_or(&[], |status| &status.failed_transfer_checks)
     }
 
     /// `status.transferResults`.
@@ -587,10 +611,18 @@ pub struct OVNChassisNodeStatus {
     pub stop_request: Option<StopRequest>,
     /// Set with `spec.transferConnections`, if the node may host gateway ports.
     pub transfer_endpoint: Option<TransferEndpoint>,
-    /// The results of those `lifecycle.transfers` in which the node has received connections.
+    /// The results of those `lifecycle.transfers` in which the node has received or counted
+    /// connections.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = MAX_TRANSFERS))]
     pub transfer_results: Vec<TransferResult>,
+    /// Those `lifecycle.transferChecks` in which the node could not have received connections,
+    /// twice in a row.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = MAX_TRANSFERS))]
+    pub failed_transfer_checks: Vec<TransferResult>,
+    /// What worked under the last pod that was ready. Set only in sidecar mode.
+    pub baseline: Option<Baseline>,
     /// Incremented every ten seconds while `lifecycle.hasGatewayRows` is set.
     pub heartbeat: Option<i64>,
     /// UID of the pod whose agent reported this status. If another pod has taken over since, the

@@ -9,7 +9,7 @@ use serde_with::skip_serializing_none;
 use super::announcement::{Announcement, MAX_ANNOUNCEMENTS};
 use super::probe::ProbeFailure;
 use super::stop::StopResponse;
-use super::transfer::TransferSummary;
+use super::transfer::{MAX_TRANSFERS, TransferCheck, TransferFailure, TransferSummary};
 use crate::serialization::is_false;
 
 /// The fields of `status.lifecycle` that decide where the node's gateway ports go.
@@ -50,6 +50,12 @@ pub struct PlacementStatus {
     pub announcements: Vec<Announcement>,
     /// The result of the connection transfer in the latest planned move or return of the ports.
     pub last_transfer: Option<TransferSummary>,
+    /// One check for each gateway that shares a port with the node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = MAX_TRANSFERS))]
+    pub transfer_checks: Vec<TransferCheck>,
+    /// Set while the node could not send its connections to one of those gateways.
+    pub transfer_failure: Option<TransferFailure>,
     /// The response to `stopRequest`.
     pub stop_response: Option<StopResponse>,
 }

@@ -18,12 +18,27 @@ pub const MAX_TRANSFER_ROUTERS: usize = 2000;
 pub const TRANSFER_ID_LENGTH: usize = 12;
 
 /// How other gateways reach and recognize an agent.
+#[skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
 pub struct TransferEndpoint {
-    /// TCP port on `spec.nodeIP`. It is open only while the node has connections to send.
+    /// TCP port on `spec.nodeIP`. It is open while the node has transfers or checks.
     pub port: i32,
     /// SHA-256 of the agent's certificate. Its key exists only in the agent's memory.
     #[schemars(length(max = 64))]
+    pub fingerprint: String,
+    /// Whether the agent knows `lifecycle.transferChecks` and the action `Count`.
+    pub runs_checks: Option<bool>,
+}
+
+/// A transfer without connections, which two gateways repeat in both directions.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct TransferCheck {
+    /// The same at both ends. It changes with the address or the key of either.
+    pub id: String,
+    /// `IP:PORT` of the other end.
+    pub address: String,
+    /// `transferEndpoint.fingerprint` of the other end.
     pub fingerprint: String,
 }
 
@@ -37,7 +52,7 @@ pub struct ConnectionTransfer {
     pub move_of: String,
     /// On the old gateway `Send`, or `SendAndDelete` once it no longer needs its entries. On the
     /// new one, `Replace` before the ports move, and `Add` afterwards, which keeps the entries that
-    /// it has.
+    /// it has. `Count` has no other end: the old gateway reports its connections as `missed`.
     pub action: TransferAction,
     /// `IP:PORT` of the other end.
     pub address: String,
@@ -57,16 +72,17 @@ pub enum TransferAction {
     SendAndDelete,
     Replace,
     Add,
+    Count,
 }
 
 impl TransferAction {
-    /// Whether this is the end that has the connections.
+    /// Whether this end sends connections.
     pub fn is_source(self) -> bool {
         matches!(self, Self::Send | Self::SendAndDelete)
     }
 }
 
-/// The result of a transfer at its receiving end.
+/// The result of a transfer or a check at its receiving end, or of a `Count`.
 #[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TransferResult {
@@ -114,21 +130,26 @@ impl TransferProblem {
     /// Every reason.
     pub const ALL: &[Self] = Self::VARIANTS;
 
+    /// Whether no repair would save the connections that have this problem.
+    pub fn is_unavoidable(self) -> bool {
+        matches!(self, Self::Conflict | Self::UnsupportedProtocol)
+    }
+
     fn explain(self) -> &'static str {
         match self {
             Self::NotOffered => {
-                "an agent is down or too old, or its node lacks spec.drain.transferConnections or \
-                 an InternalIP"
+                "give both a running agent, an InternalIP, and an OVNChassis that does not turn \
+                 transfers off"
             }
-            Self::BatchTooLarge => "too many routers or gateways took part in one batch",
+            Self::BatchTooLarge => "split the HA chassis group, or shorten the router's name",
             Self::Unreachable => "allow TCP between their InternalIPs, by default to port 9479",
-            Self::TimedOut => "an agent did not finish in time",
-            Self::Interrupted => "the old gateway stopped sending, or sent invalid data",
+            Self::TimedOut => "check the CPU limits of both agents, and the MTU between them",
+            Self::Interrupted => "read in the log of the old gateway's agent why it stopped",
             Self::ConntrackUnavailable => {
-                "both need the kernel datapath, and agents with the capability NET_ADMIN"
+                "give both the kernel datapath, and their agents the capability NET_ADMIN"
             }
             Self::ZoneMissing => {
-                "a router has no connection tracking zones of its own on one of them"
+                "use OVN 23.06.1 or later on both, and routers without options:snat-ct-zone"
             }
             Self::TableFull => "raise net.netfilter.nf_conntrack_max on the new gateway",
             Self::Conflict => "the new gateway had translated their ports differently already",
@@ -175,6 +196,31 @@ pub struct TransferFailure {
     pub destination: String,
 }
 
+impl TransferFailure {
+    /// Describes the problem, how to repair it, and how to do without transfers.
+    pub fn describe_options(&self) -> String {
+        format!(
+            "{self}, or set spec.drain.transferConnections to false to move ports without their \
+             connections"
+        )
+    }
+}
+
+impl fmt::Display for TransferFailure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            reason,
+            source,
+            destination,
+        } = self;
+        let explanation = reason.explain();
+        write!(
+            f,
+            "{reason:?} from {source} to {destination}: {explanation}"
+        )
+    }
+}
+
 impl fmt::Display for TransferSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let count = format_count(self.transferred.unsigned_abs() as usize, "connection");
@@ -186,17 +232,8 @@ impl fmt::Display for TransferSummary {
             let count = format_count(self.incomplete_routers.unsigned_abs() as usize, "router");
             write!(f, ", incomplete for {count}")?;
         }
-        for TransferFailure {
-            reason,
-            source,
-            destination,
-        } in &self.failures
-        {
-            let explanation = reason.explain();
-            write!(
-                f,
-                "; {reason:?} from {source} to {destination}: {explanation}"
-            )?;
+        for failure in &self.failures {
+            write!(f, "; {failure}")?;
         }
         Ok(())
     }

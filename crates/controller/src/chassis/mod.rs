@@ -3,6 +3,7 @@
 mod ownership;
 mod specs;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -244,6 +245,7 @@ impl Run<'_> {
             health: membership.health(),
             pods: membership.pods.clone(),
             owned_elsewhere: membership.owned_elsewhere.clone(),
+            missing_blockers: read_missing_blockers(membership),
             unavailable_ports,
             failed_tunnels,
             daemons,
@@ -252,6 +254,24 @@ impl Run<'_> {
             retained_records,
         }
     }
+}
+
+/// Returns why `kubectl drain` would not wait for a gateway, by node name.
+fn read_missing_blockers(membership: &Membership<'_>) -> BTreeMap<String, String> {
+    let ctx = membership.ctx;
+    if let Some(missing) = ctx.missing_blockers.lock().clone() {
+        return missing;
+    }
+
+    let leader_age = ctx.leader_since.get().map(Instant::elapsed);
+    let is_overdue = leader_age.is_some_and(|age| age > RESYNC_INTERVAL.get());
+    let cause = "the controller cannot list the drain blockers: read its log";
+    let nodes = membership.members.iter().map(|member| &member.assessed);
+    nodes
+        .filter(|node| is_overdue && node.chassis.parks_on_cordon())
+        .filter(|node| node.chassis_node.may_host_ports())
+        .map(|node| (node.name().to_owned(), cause.to_owned()))
+        .collect()
 }
 
 async fn set_finalizer(ctx: &Context, chassis: &OVNChassis, is_present: bool) -> Result<()> {

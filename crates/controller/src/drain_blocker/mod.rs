@@ -17,7 +17,6 @@ use std::time::{Duration, Instant};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use k8s_openapi::jiff::SignedDuration;
 use kube::runtime::events::Event;
 use kube::runtime::watcher::Config;
 use kube::{Client, Resource, ResourceExt};
@@ -34,14 +33,13 @@ use crate::context::Context;
 use crate::gateway::cached_cloud::CachedCloud;
 use crate::provisioners::Provisioners;
 use crate::resources::drain_blocker as manifests;
+use crate::triggers::enqueue_all_chassis;
 use crate::watches::selected_pods;
 
 /// How often the caches are checked. `kubectl drain` retries every five seconds.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum time between two attempts to create the pod of one node.
 const CREATE_INTERVAL: Duration = Duration::from_secs(10);
-/// How long a pod may take to start before that is reported.
-const START_TIMEOUT: SignedDuration = SignedDuration::from_mins(2);
 /// How often an unchanged event is repeated. Events expire, and a drain may wait for days.
 const EVENT_INTERVAL: Duration = Duration::from_secs(300);
 /// How long the last replica delays its exit for drains that are waiting. It must fit into the
@@ -64,10 +62,12 @@ pub struct DrainBlockers {
     stopping_since: OnceLock<Instant>,
 }
 
-/// Limits the rate of the requests for one node.
+/// The latest requests for one node.
 #[derive(Default)]
 struct History {
     created_at: Option<Instant>,
+    /// Why that attempt failed.
+    error: Option<String>,
     /// The note and the time of the last event.
     event: Option<(Option<String>, Instant)>,
 }
@@ -150,19 +150,25 @@ impl DrainBlockers {
         }
 
         let started_at = Instant::now();
+        let mut missing = BTreeMap::new();
         for (node, (plan, chassis_node)) in &plans {
             let history = histories.entry(node.clone()).or_default();
-            let event = match plan {
-                // Hundreds of new pods must not delay the next deletion.
-                Plan::Create if started_at.elapsed() < POLL_INTERVAL => {
-                    self.ensure(node, history).await
-                }
-                Plan::Keep if self.is_blocking(node) => Some(self.explain_wait(chassis_node)),
-                _ => None,
-            };
-            if let Some(event) = event {
-                self.publish(node, event, history);
+            // Hundreds of new pods must not delay the next deletion.
+            if *plan == Plan::Create && started_at.elapsed() < POLL_INTERVAL {
+                self.ensure(node, history).await;
             }
+
+            let hosts_ports = !chassis_node.lifecycle().gateway_ports.is_empty();
+            let is_needed = *plan == Plan::Create || (hosts_ports && self.is_cordoned(node));
+            if let Some(cause) = self.explain_absence(node, history).filter(|_| is_needed) {
+                missing.insert(node.clone(), cause);
+            } else if self.is_blocking(node) {
+                self.publish(node, self.explain_wait(chassis_node), history);
+            }
+        }
+        let previous = self.ctx.missing_blockers.lock().replace(missing.clone());
+        if previous != Some(missing) {
+            enqueue_all_chassis(&self.ctx);
         }
         if !plans.is_empty() {
             tracing::trace!("drain blockers reconciled");
@@ -221,26 +227,54 @@ impl DrainBlockers {
     /// Whether the node is cordoned, and a drain would have to wait for its blocker.
     fn is_blocking(&self, node: &str) -> bool {
         let pod = self.pods.get(&self.key(node));
-        let node = self.ctx.nodes.get(&ObjectKey::new("", node));
-        pod.as_deref().is_some_and(is_alive) && node.as_deref().is_some_and(nodes::is_cordoned)
+        pod.as_deref().is_some_and(is_alive) && self.is_cordoned(node)
     }
 
-    /// Creates what is missing of a blocker. Returns a warning if a drain would not wait.
-    async fn ensure(&self, node: &str, history: &mut History) -> Option<Event> {
+    fn is_cordoned(&self, node: &str) -> bool {
+        let node = self.ctx.nodes.get(&ObjectKey::new("", node));
+        node.as_deref().is_some_and(nodes::is_cordoned)
+    }
+
+    /// Creates what is missing of a blocker.
+    async fn ensure(&self, node: &str, history: &mut History) {
+        let key = self.key(node);
+        let has_pod = self.pods.get(&key).as_deref().is_some_and(is_alive);
+        let mut last_attempt = history.created_at.iter();
+        if (has_pod && self.budgets.get(&key).is_some())
+            || last_attempt.any(|time| time.elapsed() < CREATE_INTERVAL)
+        {
+            return;
+        }
+
+        history.created_at = Some(Instant::now());
+        let error = self.create(node).await.err();
+        history.error = error.map(|error| format_error_chain(&error));
+        if let Some(error) = &history.error {
+            let note =
+                format!("kubectl drain may not wait for the gateway ports of {node}: {error}");
+            self.publish(node, warning("DrainBlockerFailed", &note), history);
+        }
+    }
+
+    /// Describes why a drain would not wait for the node's blocker, if it would not. Eviction
+    /// ignores the PodDisruptionBudget of a pod that is pending.
+    fn explain_absence(&self, node: &str, history: &History) -> Option<String> {
         let key = self.key(node);
         let pod = self.pods.get(&key).filter(|pod| is_alive(pod));
-        let last_attempt = history.created_at;
-
-        let cause = match (pod, self.budgets.get(&key)) {
-            (Some(pod), Some(_)) => is_stuck(&pod).then(|| format!("pod {key} is not ready"))?,
-            _ if last_attempt.is_some_and(|time| time.elapsed() < CREATE_INTERVAL) => return None,
-            _ => {
-                history.created_at = Some(Instant::now());
-                format_error_chain(&self.create(node).await.err()?)
+        match pod.filter(|_| self.budgets.get(&key).is_some()) {
+            Some(pod) if pods::PodView::from_pod(&pod).ready => None,
+            Some(_) => Some(format!(
+                "its drain blocker is not ready: run kubectl describe pod -n {} {}",
+                key.namespace, key.name
+            )),
+            None if self.is_cordoned(node) => {
+                Some("it has no drain blocker, and gets none while it is cordoned".to_owned())
             }
-        };
-        let note = format!("kubectl drain may not wait for the gateway ports of {node}: {cause}");
-        Some(warning("DrainBlockerFailed", &note))
+            None => Some(match &history.error {
+                Some(error) => format!("its drain blocker cannot be created: {error}"),
+                None => "it has no drain blocker yet".to_owned(),
+            }),
+        }
     }
 
     async fn create(&self, node: &str) -> Result<()> {
@@ -321,9 +355,4 @@ impl DrainBlockers {
 
 fn is_alive(pod: &Pod) -> bool {
     !pods::is_terminating(pod) && !pods::is_terminated(pod)
-}
-
-fn is_stuck(pod: &Pod) -> bool {
-    let unready = pods::PodView::from_pod(pod).unready;
-    unready.is_some_and(|unready| call::now().duration_since(unready.since) > START_TIMEOUT)
 }

@@ -8,6 +8,7 @@ use ovn_chassis_ovn::indexed::NotSynced;
 use ovn_chassis_runtime::k8s::nodes::{is_cordoned, is_not_ready};
 
 use crate::gateway::cloud::{AssessedNode, Cloud};
+use crate::gateway::last_gateway;
 
 /// What to do with the drain blocker of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,7 +21,7 @@ pub enum Plan {
     Delete,
 }
 
-/// Decides on a gateway whose OVNChassis has `onCordon: MoveGateways`.
+/// Decides on a gateway that a cordon parks.
 pub fn decide(cloud: &impl Cloud, gateway: &AssessedNode) -> Plan {
     let (Some(node), Some(id)) = (&gateway.node, &gateway.chassis_node.spec.system_id) else {
         return Plan::Delete;
@@ -44,15 +45,15 @@ pub fn decide(cloud: &impl Cloud, gateway: &AssessedNode) -> Plan {
     }
 }
 
-/// Whether the chassis is a candidate for any port that a drain would wait for. With
-/// `lastGateway: Proceed`, the only gateway of a cluster is not. Its drain then depends neither on
-/// the controller nor on the databases, whose pods it may evict.
+/// Whether the chassis is a candidate for any port that a drain would wait for. By default, the
+/// only gateway of a cluster is not. Its drain then depends neither on the controller nor on the
+/// databases, whose pods it may evict.
 fn may_need_to_wait(
     cloud: &impl Cloud,
     gateway: &AssessedNode,
     id: &SystemId,
 ) -> Result<bool, NotSynced> {
-    match gateway.chassis.last_gateway() {
+    match last_gateway::policy(cloud, gateway) {
         LastGateway::Proceed => Ok(!find_other_gateways(cloud, id)?.is_empty()),
         LastGateway::Block => cloud.northbound(|index| index.count(id) > 0),
     }
@@ -99,7 +100,7 @@ fn have_ports_left(
         ports
     })?;
 
-    let waits_as_last_gateway = gateway.chassis.last_gateway() == LastGateway::Block;
+    let waits_as_last_gateway = last_gateway::policy(cloud, gateway) == LastGateway::Block;
     cloud.northbound(|index| {
         !ports.iter().any(|port| {
             let rows = index.effective_rows(port);

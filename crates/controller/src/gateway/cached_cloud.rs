@@ -122,6 +122,12 @@ impl Cloud for CachedCloud<'_> {
         own.chain(self.other_nodes()).collect()
     }
 
+    fn gateway_names(&self) -> Vec<String> {
+        let nodes = self.ctx.chassis_nodes_of(&self.key).into_iter();
+        let gateways = nodes.filter(|node| node.spec.is_gateway());
+        gateways.map(|node| node.spec.node_name.clone()).collect()
+    }
+
     fn northbound<T>(&self, read: impl FnOnce(&GatewayIndex) -> T) -> Result<T, NotSynced> {
         self.databases()?.northbound.try_read(read)
     }

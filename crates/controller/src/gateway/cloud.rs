@@ -55,6 +55,9 @@ pub trait Cloud {
     /// All nodes. This is slow in a large cloud.
     fn nodes(&self) -> Vec<AssessedNode>;
 
+    /// The nodes of this OVNChassis that have the gateway role or the gateway flag.
+    fn gateway_names(&self) -> Vec<String>;
+
     fn northbound<T>(&self, read: impl FnOnce(&GatewayIndex) -> T) -> Result<T, NotSynced>;
 
     fn southbound<T>(&self, read: impl FnOnce(&ChassisIndex) -> T) -> Result<T, NotSynced>;

@@ -12,6 +12,7 @@
 //! | [`checks`] | Has the node failed, and which of its ports does that cut off? |
 //! | [`parking`] | May it host ports? |
 //! | [`plan`] | If not, which gateway gets each port? |
+//! | [`last_gateway`] | If none can, does the node have to stay? |
 //! | [`moves`] | What is the next step of that move, or of the return? |
 //! | [`stop`] | May a preStop hook that waits for the move go on? |
 //!
@@ -42,6 +43,7 @@
 pub mod cached_cloud;
 pub mod checks;
 pub mod cloud;
+pub mod last_gateway;
 pub mod moves;
 pub mod parking;
 pub mod placement;

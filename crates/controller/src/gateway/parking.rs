@@ -44,6 +44,17 @@ pub fn is_operational(node: &AssessedNode) -> bool {
     node.health.works() && !node.chassis_node.lifecycle().placement.is_failing()
 }
 
+/// Whether the node is parked after a failure, and has worked for less than the shortest hold-down
+/// time. A port that is cut off waits no longer than that, however often the node has failed.
+pub fn has_just_recovered(node: &AssessedNode, now: Timestamp) -> bool {
+    let placement = &node.chassis_node.lifecycle().placement;
+    let (Some(parking), Some(hold_down)) = (&placement.parking, &placement.hold_down) else {
+        return false;
+    };
+    let extension = hold_down_time(Some(hold_down)) - hold_down_time(None);
+    node.health.works() && !parking.is_hold_down_over(now + extension)
+}
+
 /// The input of [`decide`] that the node's objects do not hold.
 #[derive(Clone, Copy, Debug)]
 pub struct Findings {

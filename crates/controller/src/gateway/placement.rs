@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::{ParkingCause, PlacementStatus};
 
-use super::checks::bfd;
 use super::checks::heartbeat::Heartbeat;
 use super::checks::probes::ProbeCheck;
+use super::checks::{self, bfd};
 use super::cloud::{AssessedNode, Cloud, Now};
 use super::moves::announcements::Arrivals;
 use super::moves::decision::Decision;
@@ -84,6 +84,7 @@ pub fn decide(
     let time = now.monotonic;
     let mut requeue = port_move.requeue;
     let mut needs_request = port_move.needs_request.clone();
+    let (transfer_checks, transfer_failure) = checks::transfers::check(cloud, node, id);
     let mut status = PlacementStatus {
         has_gateway_rows: has_rows,
         missed_heartbeat: state
@@ -99,6 +100,8 @@ pub fn decide(
         failed_successors: port_move.failed_successors.clone(),
         announcements: state.arrivals.update(cloud, node, id, time, &mut requeue),
         last_transfer: state.port_move.transfer_summary(),
+        transfer_checks,
+        transfer_failure,
         stop_response: None,
     };
     parking::schedule(node, &status, now.wall, &mut requeue);

@@ -60,10 +60,13 @@ fn switch_that_does_not_respond(
 }
 
 #[test]
-fn only_mapped_networks_fail() {
-    let health = assess(evidence(&node(&[UPLINK_DOWN], &["a", "unmapped"]), 0));
+fn network_fails_without_being_listed() {
+    let health = assess(evidence(&node(&[UPLINK_DOWN], &["unlisted"]), 0));
     assert!(health.works());
-    assert_eq!(health.list_failures(), ["UplinksReady", "UplinksReady/a"]);
+    assert_eq!(
+        health.list_failures(),
+        ["UplinksReady", "UplinksReady/unlisted"]
+    );
     assert_eq!(health.problem(), Some("UplinkDown"));
 }
 

@@ -75,7 +75,8 @@ pub fn explain_obstacle(obstacle: &Obstacle) -> BlockedRemoval {
                 )
             };
             let message = format!(
-                "{problem}; add a gateway to them, or set spec.drain.lastGateway to Proceed"
+                "{problem}; add a working gateway to them. To disconnect them, use ovn-chassis \
+                 drain --force, or set spec.drain.lastGateway to Proceed"
             );
             (BlockedRemovalReason::LastGateway, message, ports)
         }

@@ -30,7 +30,7 @@ pub async fn sync(
     let requests = steps
         .iter()
         .map(async |(kind, step)| match existing.get(kind) {
-            Some(job) => apply(ctx, chassis, &name, job, step).await,
+            Some(job) => apply(ctx, chassis, &name, *kind, job, step).await,
             None => create(ctx, chassis, &name, *kind).await,
         });
     // The first error in plan order wins, so that every reconcile reports the same one.
@@ -41,12 +41,17 @@ async fn apply(
     ctx: &Context,
     chassis: &OVNChassis,
     name: &NodeName,
+    kind: JobKind,
     job: &Job,
     step: &Step,
 ) -> Result<()> {
     let patch = match step {
         Step::Create => return Ok(()),
         Step::Delete => return ctx.api.delete(&ctx.jobs, job).await,
+        Step::Replace => {
+            ctx.api.delete(&ctx.jobs, job).await?;
+            return create(ctx, chassis, name, kind).await;
+        }
         Step::Start => started_patch(call::now()),
         Step::Complete(message) => completed_patch(job, call::now(), message),
         Step::Fail(failure) => return fail(ctx, chassis, name, job, failure).await,

@@ -1,5 +1,5 @@
-//! Plans the Jobs that users wait for during a drain. Their state is derived from the node's phase
-//! and from `status.lifecycle.failure`. Pure.
+//! Plans the Jobs that users wait for during a drain, or when a chassis becomes a gateway. Their
+//! state is derived from the node's phase and from `status.lifecycle.failure`. Pure.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,6 +26,8 @@ pub enum Step {
     Complete(String),
     Fail(DrainFailure),
     Delete,
+    /// Delete it and create it again at once, because `kubectl wait` fails while it is missing.
+    Replace,
 }
 
 /// The desired state of a Job.
@@ -70,11 +72,17 @@ fn desired_states(chassis_node: &OVNChassisNode) -> impl Iterator<Item = (JobKin
     use Desired::{Absent, Complete, Running, Waiting};
     use NodePhase::*;
 
+    let spec = &chassis_node.spec;
+    let is_gateway = spec.role == Role::Gateway;
     let states = match chassis_node.phase() {
         // The node has kept or regained its role. Old Jobs are deleted, so that they are not
         // mistaken for those of the next drain.
+        Pending => [Absent, Absent, Absent],
+        _ if is_gateway && spec.gateway_flag.is_cleared() => [Running, Absent, Absent],
+        _ if is_gateway => [Complete, Absent, Absent],
         _ if chassis_node.keeps_rows() => [Absent, Absent, Absent],
-        Pending | Active | Parked | Returning => [Absent, Absent, Absent],
+        Active | Parked | Returning if spec.gateway_flag.is_set() => [Waiting, Absent, Absent],
+        Active | Parked | Returning => [Absent, Absent, Absent],
         MovingTraffic => [Waiting, Running, Absent],
         ClearingFlag => [Running, Running, Absent],
         RemovingRows => [Complete, Running, Absent],
@@ -86,8 +94,12 @@ fn desired_states(chassis_node: &OVNChassisNode) -> impl Iterator<Item = (JobKin
     JobKind::ALL.into_iter().zip(states)
 }
 
-/// Returns the Job that fails if the current phase times out: the first one that runs in it.
+/// Returns the Job that fails if the current phase of a drain times out: the first one that runs in
+/// it. The Job of a promotion has no deadline, because a failed Job would stop the node's moves.
 pub fn running<'a>(chassis_node: &OVNChassisNode, jobs: &'a Jobs) -> Option<&'a Arc<Job>> {
+    if chassis_node.keeps_rows() {
+        return None;
+    }
     let (kind, _) = desired_states(chassis_node).find(|(_, state)| *state == Desired::Running)?;
     jobs.get(&kind).filter(|job| belongs_to(job, chassis_node))
 }
@@ -132,7 +144,8 @@ fn plan_job(
         (JobPhase::Waiting | JobPhase::Started, _) if failure.is_some() => {
             failure.cloned().map(Step::Fail)
         }
-        (JobPhase::Complete(_) | JobPhase::Failed, _) => is_needed.then_some(Step::Delete),
+        (JobPhase::Failed, _) if chassis_node.keeps_rows() => Some(Step::Delete),
+        (JobPhase::Complete(_) | JobPhase::Failed, _) => is_needed.then_some(Step::Replace),
         (JobPhase::Waiting, Desired::Running) => Some(Step::Start),
         (_, Desired::Complete) => plan_completion(chassis_node, entry, kind),
         _ => None,
@@ -203,6 +216,7 @@ mod tests {
         };
         let patch = match step {
             Step::Delete => return,
+            Step::Replace => return apply_step(jobs, kind, Step::Create),
             Step::Create => json!({}),
             Step::Start => started_patch(NOW),
             Step::Complete(message) => completed_patch(&job, NOW, &message),

@@ -48,9 +48,19 @@ pub fn plan(chassis: &OVNChassis, chassis_node: &OVNChassisNode, node: &Node) ->
     })
 }
 
+/// Returns the patch for a Node whose OVNChassis is deleted. In sidecar mode, the owner label stays,
+/// because the user's daemons may select it.
+pub fn plan_orphaning(chassis_node: &OVNChassisNode, node: &Node) -> Option<Value> {
+    let mut patch = plan_release(chassis_node, node)?;
+    if chassis_node.spec.external && !chassis_node.phase().is_shutting_down() {
+        patch.as_object_mut()?.remove("labels");
+    }
+    Some(patch)
+}
+
 /// Returns the patch that removes the owner label, if the Node has it. That terminates the pods
 /// which select on it. The system-id annotation stays in case the node returns.
-pub fn plan_release(chassis_node: &OVNChassisNode, node: &Node) -> Option<Value> {
+fn plan_release(chassis_node: &OVNChassisNode, node: &Node) -> Option<Value> {
     let label = chassis_node.owner().owner_label_value();
     (node.labels().get(OWNER_LABEL) == Some(&label)).then(|| {
         json!({

@@ -26,6 +26,7 @@ use crate::context::{Context, Rejections};
 use crate::databases::DatabaseClients;
 use crate::gateway::cached_cloud::{ADDRESSES_UNKNOWN, CachedCloud};
 use crate::gateway::cloud::{AssessedNode, Now};
+use crate::gateway::last_gateway;
 use crate::gateway::moves::ports::PortStatus;
 use crate::gateway::placement::{self, Placement, PlacementState};
 use crate::health::Assessment;
@@ -142,6 +143,13 @@ impl ObservedNode {
         state.phase.set_blocked(observation.is_blocked);
         state.phase.record_progress(progressed_at);
         observation
+    }
+
+    /// See [`last_gateway::blocks_drain`].
+    pub fn stays_as_last_gateway(&self, ctx: &Context) -> bool {
+        let cloud = CachedCloud::new(ctx, self.chassis_node.owner(), self.now);
+        let node = cloud.assess(self.chassis.clone(), self.chassis_node.clone());
+        last_gateway::blocks_drain(&cloud, &node)
     }
 
     /// Requests another reconcile after `delay` at the latest.

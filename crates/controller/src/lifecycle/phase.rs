@@ -224,8 +224,9 @@ pub fn next(phase: Phase, facts: &Facts) -> Next {
 /// The reconciler writes the settings before it calls [`next`]. From `Stopping` on it writes none.
 pub fn wants_gateway_flag(phase: Phase, facts: &Facts) -> bool {
     // Only `ClearingFlag` removes the flag. It is set again only after the status has cleared
-    // `gatewayEvacuated`.
-    let becomes_gateway = facts.role == Role::Gateway && !facts.is_reported_evacuated;
+    // `gatewayEvacuated`, and the `apply` Job shows the promotion.
+    let becomes_gateway =
+        facts.role == Role::Gateway && !facts.is_reported_evacuated && !facts.awaits_reporter;
     !phase.forbids_gateway_flag() && (facts.needs_evacuation || becomes_gateway)
 }
 

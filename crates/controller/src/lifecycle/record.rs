@@ -51,6 +51,7 @@ pub fn render_record(node: &OVNChassisNode, stored: Option<&NodeRecord>) -> Opti
         serves_as_gateway: !gateway_evacuated && (is_gateway || was_gateway),
         config_hash: applied_hash.map(|hash| truncate_text(hash, MAX_HASH_BYTES)),
         gateway_evacuated,
+        fabric: stored.is_some_and(|record| record.fabric),
         leaving: node.spec.role == Role::None,
     })
 }

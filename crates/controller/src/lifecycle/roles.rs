@@ -8,11 +8,12 @@ use std::collections::BTreeSet;
 
 use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::names::FORCE_DRAIN_ANNOTATION;
-use ovn_chassis_api::{LastGateway, MoveState, NodePhase, Role};
+use ovn_chassis_api::{MoveState, NodePhase, Role};
 use ovn_chassis_runtime::k8s::nodes::is_annotated;
 
 use super::blocked_removal::{Obstacle, check_gateway_removal};
-use crate::gateway::cloud::AssessedNode;
+use crate::gateway::cloud::{AssessedNode, Cloud};
+use crate::gateway::last_gateway;
 use crate::gateway::plan::successors::MovePlan;
 
 /// A node, and the role that it asks for.
@@ -32,11 +33,18 @@ pub struct Request {
     is_busy: bool,
     /// An administrator forces its drain, whatever that disconnects.
     is_forced: bool,
+    /// It keeps its role rather than leave a port without a gateway.
+    stays_as_last_gateway: bool,
 }
 
 impl Request {
     /// `desired_role` is the role that [`super::guard`] allows.
-    pub fn new(assessed: &AssessedNode, id: Option<SystemId>, desired_role: Role) -> Self {
+    pub fn new(
+        cloud: &impl Cloud,
+        assessed: &AssessedNode,
+        id: Option<SystemId>,
+        desired_role: Role,
+    ) -> Self {
         let chassis_node = &assessed.chassis_node;
         let spec = &chassis_node.spec;
         let phase = chassis_node.phase();
@@ -49,8 +57,11 @@ impl Request {
         let is_blocked = placement.port_move == Some(MoveState::Blocked);
         let is_losing_gateway_role = spec.gateway_flag.is_set() && spec.role < Role::Gateway;
 
+        let gives_up_role = spec.role == Role::Gateway && desired_role < Role::Gateway;
+
         Self {
             id,
+            stays_as_last_gateway: gives_up_role && last_gateway::blocks_drain(cloud, assessed),
             has_unknown_system_id: chassis_node.may_run_unknown_chassis(),
             desired_role,
             role: spec.role,
@@ -82,7 +93,7 @@ pub type PortLookup<'a> = &'a dyn Fn(&SystemId) -> Option<MovePlan>;
 /// first in `nodes` is drained first.
 ///
 /// `lookup` is called only for the gateways that ask to give up their role.
-pub fn plan(nodes: &[Request], last_gateway: LastGateway, lookup: PortLookup<'_>) -> Vec<Decision> {
+pub fn plan(nodes: &[Request], lookup: PortLookup<'_>) -> Vec<Decision> {
     let busy_nodes = nodes.iter().filter(|node| node.is_busy);
     let mut busy: BTreeSet<_> = busy_nodes.filter_map(|node| node.id.as_ref()).collect();
 
@@ -91,7 +102,7 @@ pub fn plan(nodes: &[Request], last_gateway: LastGateway, lookup: PortLookup<'_>
         let mut obstacle = None;
         if node.gives_up_gateway_role() {
             let ports = node.id.as_ref().map_or(Some(MovePlan::default()), lookup);
-            let may_lack_successor = last_gateway == LastGateway::Proceed || node.is_forced;
+            let may_lack_successor = !node.stays_as_last_gateway;
             obstacle = match node.has_unknown_system_id && !node.is_forced {
                 true => Some(Obstacle::UnknownSystemId),
                 false => check_gateway_removal(ports, may_lack_successor, &busy),
@@ -139,27 +150,25 @@ mod tests {
     }
 
     fn planned_roles(nodes: &[Request], lookup: PortLookup<'_>) -> Vec<Role> {
-        let decisions = plan(nodes, LastGateway::Proceed, lookup);
+        let decisions = plan(nodes, lookup);
         decisions.iter().map(|decision| decision.role).collect()
     }
 
     #[rstest]
-    #[case::proceed(LastGateway::Proceed, false, false, Role::Chassis)]
-    #[case::block(LastGateway::Block, false, false, Role::Gateway)]
-    #[case::deleted(LastGateway::Block, true, false, Role::Chassis)]
-    #[case::forced(LastGateway::Block, false, true, Role::Chassis)]
+    #[case::proceed(false, false, Role::Chassis)]
+    #[case::block(true, false, Role::Gateway)]
+    #[case::deleted(true, true, Role::Chassis)]
     fn follows_last_gateway_policy(
-        #[case] last_gateway: LastGateway,
+        #[case] stays_as_last_gateway: bool,
         #[case] is_deleted: bool,
-        #[case] is_forced: bool,
         #[case] expected: Role,
     ) {
         let node = Request {
             is_deleted,
-            is_forced,
+            stays_as_last_gateway,
             ..unlabeled_gateway("a")
         };
-        assert_eq!(plan(&[node], last_gateway, &|_| None)[0].role, expected);
+        assert_eq!(planned_roles(&[node], &|_| None), [expected]);
     }
 
     #[rstest]
@@ -178,7 +187,7 @@ mod tests {
     #[test]
     fn drains_mutual_successors_in_order() {
         let mut nodes = ["a", "b"].map(unlabeled_gateway);
-        let decisions = plan(&nodes, LastGateway::Proceed, &mutual_successors);
+        let decisions = plan(&nodes, &mutual_successors);
         assert_eq!(decisions[0].role, Role::Chassis);
         assert!(decisions[0].is_busy);
         assert_eq!(decisions[1].role, Role::Gateway);

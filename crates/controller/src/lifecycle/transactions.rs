@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use ovn_chassis_api::{LastGateway, NodePhase, OVNChassisNode, ParkingCause};
+use ovn_chassis_api::{NodePhase, OVNChassisNode, ParkingCause};
 use ovn_chassis_ovn::OvnError;
 use ovn_chassis_ovn::southbound::commit_hostname;
 use ovn_chassis_runtime::k8s::Result;
@@ -71,8 +71,7 @@ pub async fn run(
         }
         Work::RemoveGatewayRows => {
             let is_evacuation = observed.phase == NodePhase::RemovingRows;
-            let require_successor =
-                is_evacuation && observed.chassis.last_gateway() == LastGateway::Block;
+            let require_successor = is_evacuation && observed.stays_as_last_gateway(ctx);
             fail_point("before-evacuation");
             let rows = databases
                 .remove_gateway_rows(id, require_successor, timeout)

@@ -28,6 +28,10 @@ pub struct Connections {
     pub duration: i64,
     /// A firewall drops all transfers.
     pub is_blocked: bool,
+    /// Since when that has been so.
+    blocked_since: Option<i64>,
+    /// The routers have no connections.
+    pub is_idle: bool,
     /// The agents send heartbeats, but no results.
     pub is_stuck: bool,
     /// What the agents report of a transfer that got through.
@@ -36,11 +40,16 @@ pub struct Connections {
 
 impl Connections {
     pub fn tick(&mut self, world: &mut World) {
-        if !world.chassis.transfers_connections() {
+        if !world.machines[0].chassis_node.spec.transfer_connections {
             return;
         }
+        let since = self.blocked_since.unwrap_or(world.second);
+        self.blocked_since = self.is_blocked.then_some(since);
+        if self.is_idle {
+            self.tables.clear();
+        }
         for (number, port) in world.databases.ports.iter().enumerate() {
-            if let Some(host) = port.host {
+            if let Some(host) = port.host.filter(|_| !self.is_idle) {
                 self.tables
                     .entry((host, number))
                     .or_default()
@@ -80,9 +89,30 @@ impl Connections {
                 .or_else(|| self.pull(world, gateway, transfer))
         }));
 
-        if results != node.transfer_results() {
-            world.machines[gateway].status().transfer_results = results;
+        let has_failed_twice = |since| world.second - since >= 2 * CONNECT_SECONDS;
+        let checks = node.lifecycle().placement.transfer_checks.iter();
+        let failed = checks.filter(|_| self.blocked_since.is_some_and(has_failed_twice));
+        let failed = Vec::from_iter(failed.map(|check| TransferResult {
+            id: check.id.clone(),
+            problem: Some(TransferProblem::Unreachable),
+            ..TransferResult::default()
+        }));
+
+        if results != node.transfer_results() || failed != node.failed_transfer_checks() {
+            let status = world.machines[gateway].status();
+            status.transfer_results = results;
+            status.failed_transfer_checks = failed;
             world.has_changed = true;
+        }
+    }
+
+    fn count(&self, gateway: usize, transfer: &ConnectionTransfer) -> TransferResult {
+        let ports = transfer.routers.iter().map(|name| name.parse().unwrap());
+        let tables = ports.filter_map(|port| self.tables.get(&(gateway, port)));
+        TransferResult {
+            id: transfer.id.clone(),
+            missed: Some(tables.map(|seconds| seconds.len() as i32).sum()),
+            ..TransferResult::default()
         }
     }
 
@@ -93,6 +123,9 @@ impl Connections {
         gateway: usize,
         transfer: &ConnectionTransfer,
     ) -> Option<TransferResult> {
+        if transfer.action == TransferAction::Count {
+            return Some(self.count(gateway, transfer));
+        }
         let start = *self
             .started
             .entry(transfer.id.clone())
@@ -144,13 +177,8 @@ impl Connections {
     }
 }
 
-/// Sets `spec.drain.transferConnections`. The fingerprint of each gateway is its index.
+/// Lets the agents take part in transfers. The fingerprint of each gateway is its index.
 pub fn enable(world: &mut World) {
-    let drain = Arc::make_mut(&mut world.chassis)
-        .spec
-        .drain
-        .get_or_insert_default();
-    drain.transfer_connections = true;
     for (index, machine) in world.machines.iter_mut().enumerate().take(GATEWAYS) {
         let spec = &mut Arc::make_mut(&mut machine.chassis_node).spec;
         spec.transfer_connections = true;
@@ -158,6 +186,7 @@ pub fn enable(world: &mut World) {
         machine.status().transfer_endpoint = Some(TransferEndpoint {
             port: 9479,
             fingerprint: index.to_string(),
+            runs_checks: Some(true),
         });
     }
 }

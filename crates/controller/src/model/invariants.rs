@@ -160,7 +160,7 @@ impl Monitor {
         let Some(choice) = world.choice(port) else {
             return false;
         };
-        if is_tied_behind_dead_host(world, port, choice) || awaits_hold_down(world, port, choice) {
+        if is_tied_behind_dead_host(world, port, choice) {
             return false;
         }
 
@@ -188,20 +188,6 @@ pub fn is_known_in_sync(world: &World, node: usize) -> bool {
     machine.is_in_sync()
         && machine.unreachable_at < world.second - UNREACHABLE_SECONDS
         && machine.changed_at < world.second - REPORT_SECONDS
-}
-
-/// A fault that only the probe shows may follow the port, and waits for a successor's hold-down.
-fn awaits_hold_down(world: &World, port: usize, choice: usize) -> bool {
-    let host = &world.machines[choice];
-    let rows = world.databases.ports[port].rows.iter();
-    let candidates = rows.map(|(node, _)| &world.machines[*node]);
-    let mut working = candidates.filter(|machine| is_working(machine));
-    host.has(&[Fault::Switch])
-        && !host.has(&[Fault::Uplink, Fault::NoFlows])
-        && working.all(|machine| {
-            let mut parking = machine.chassis_node.lifecycle().placement.parking.iter();
-            parking.any(|parking| !parking.is_hold_down_over(world.now()))
-        })
 }
 
 /// A known limit: OVN chooses among parked gateways by name (`controller/ha-chassis.c`). If its
@@ -307,8 +293,11 @@ fn is_forced_or_drained(machine: &Machine) -> bool {
 pub fn check_converged(world: &World) -> Result<(), String> {
     for (index, machine) in world.machines.iter().enumerate() {
         let node = &machine.chassis_node;
-        let is_drained =
-            index < GATEWAYS && world.chassis.desired_role(&machine.node) != Role::Gateway;
+        let mut ports = world.databases.ports.iter();
+        let is_last_gateway =
+            ports.any(|port| matches!(port.rows[..], [(only, _)] if only == index));
+        let has_label = world.chassis.desired_role(&machine.node) == Role::Gateway;
+        let is_drained = index < GATEWAYS && !has_label && !is_last_gateway;
         let phase = match is_drained {
             true => NodePhase::Evacuated,
             false => NodePhase::Active,
@@ -327,7 +316,7 @@ pub fn check_converged(world: &World) -> Result<(), String> {
     for (number, port) in world.databases.ports.iter().enumerate() {
         let mut rows = port.rows.iter().map(|(_, row)| row);
         let is_restored = rows.all(|row| row.priority > 0 && row.markers == Default::default());
-        if !is_restored || port.host != world.choice(number) {
+        if !is_restored || port.host.is_none() || port.host != world.choice(number) {
             return Err(format!("port {number} has not converged: {:?}", port.rows));
         }
     }

@@ -4,7 +4,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use ovn_chassis_api::ids::SystemId;
-use ovn_chassis_api::{LastGateway, Lifecycle, NodePhase};
+use ovn_chassis_api::{Lifecycle, NodePhase};
 use ovn_chassis_ovn::indexed::NotSynced;
 use ovn_chassis_ovn::northbound::{GatewayIndex, Localnet, PhysicalNetworks};
 use ovn_chassis_ovn::southbound::ChassisIndex;
@@ -72,6 +72,13 @@ impl Cloud for View<'_> {
 
     fn nodes(&self) -> Vec<AssessedNode> {
         (0..NODES).map(|index| self.assess(index)).collect()
+    }
+
+    fn gateway_names(&self) -> Vec<String> {
+        let machines = self.world.machines.iter();
+        let specs = machines.map(|machine| &machine.chassis_node.spec);
+        let gateways = specs.filter(|spec| spec.is_gateway());
+        gateways.map(|spec| spec.node_name.clone()).collect()
     }
 
     fn northbound<T>(&self, read: impl FnOnce(&GatewayIndex) -> T) -> Result<T, NotSynced> {
@@ -190,12 +197,13 @@ impl Leader {
             let source = Source::new(&cloud, &cloud.node(id)?, id, world.now());
             source.predict_drain().ok()
         };
-        let nodes = self.view(world).nodes();
+        let cloud = self.view(world);
+        let nodes = cloud.nodes();
         let requests = nodes.iter().enumerate().map(|(index, node)| {
-            roles::Request::new(node, Some(system_id(index)), node.selected_role())
+            roles::Request::new(&cloud, node, Some(system_id(index)), node.selected_role())
         });
         let lookup = |id: &SystemId| predict_drain(world, id);
-        let roles = roles::plan(&Vec::from_iter(requests), LastGateway::Proceed, &lookup);
+        let roles = roles::plan(&Vec::from_iter(requests), &lookup);
 
         let pass = ChassisPass {
             nodes,

@@ -468,7 +468,6 @@ impl Default for World {
             "externalPods": {"selector": {"matchLabels": {"app": "ovn"}}},
             "nodeSelector": {"chassis": "true"},
             "gateway": {"nodeSelector": {"gateway": "true"}},
-            "drain": {"onCordon": "MoveGateways"},
         });
         let chassis = json!({"metadata": {"name": "c"}, "spec": spec});
         Self {

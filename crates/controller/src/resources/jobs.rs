@@ -24,16 +24,15 @@ pub fn job(
     kind: JobKind,
     node: &NodeName,
 ) -> Job {
-    let mut metadata = metadata(
-        chassis,
-        ObjectKey::from_object(chassis).job(kind, node),
-        &kind.to_string(),
-    );
+    // CobaltCore's guide finds the Job by this component, and by the node of its template.
+    let name = ObjectKey::from_object(chassis).job(kind, node);
+    let mut metadata = metadata(chassis, name, "maintenance");
     metadata.annotations = Some([(NODE_ANNOTATION.to_owned(), node.to_string())].into());
     let explanation = format!(
         "The controller of {JOB_MANAGED_BY} does this Job's work itself ({kind} of node {node}). \
          A pod of it should not exist: this API server drops spec.managedBy."
     );
+
     manifest(json!({
         "metadata": metadata,
         "spec": {
@@ -45,7 +44,7 @@ pub fn job(
             "completions": 1,
             "template": {
                 "metadata": { "labels": labels(chassis, &kind.to_string()) },
-                "spec": print_pod_spec(image, &explanation),
+                "spec": print_pod_spec(image, &explanation, Some(node)),
             },
         },
     }))
@@ -81,14 +80,15 @@ pub fn failure_log_pod(job: &Job, image: &ControllerImage, cause: &str) -> Pod {
             },
             "ownerReferences": job.controller_owner_ref(&()).into_iter().collect::<Vec<_>>(),
         },
-        "spec": print_pod_spec(image, cause),
+        "spec": print_pod_spec(image, cause, None),
     }))
 }
 
 /// Builds the spec of a pod that prints `text` and exits. It meets the `restricted` Pod Security
 /// Standard and has no credentials.
-fn print_pod_spec(image: &ControllerImage, text: &str) -> Value {
+fn print_pod_spec(image: &ControllerImage, text: &str, node: Option<&NodeName>) -> Value {
     json!({
+        "nodeName": node.map(NodeName::as_str),
         "restartPolicy": "Never",
         "automountServiceAccountToken": false,
         "enableServiceLinks": false,

@@ -80,7 +80,39 @@ impl ChassisFacts<'_> {
             );
             return Err(("ProbeUnanswered", message));
         }
+        self.check_maintenance()?;
         Ok(("PortsAvailable", String::new()))
+    }
+
+    /// Fails for what would block the next planned move, or let `kubectl drain` go ahead of it.
+    fn check_maintenance(&self) -> Result<(), Explanation<&'static str>> {
+        let missing = self.desired_nodes().filter_map(|node| {
+            let name = &node.spec.node_name;
+            Some(format!("{name} ({})", self.missing_blockers.get(name)?))
+        });
+        let missing = format_name_list(&Vec::from_iter(missing));
+        let mut nodes = self.desired_nodes();
+        let failure = nodes.find_map(|node| node.lifecycle().placement.transfer_failure.as_ref());
+
+        let mut problems = Vec::new();
+        if let Some(failure) = failure {
+            let message = format!(
+                "connections cannot be copied; {}",
+                failure.describe_options()
+            );
+            problems.push(("TransferUnavailable", message));
+        }
+        if !missing.is_empty() {
+            let message =
+                format!("kubectl drain would not wait for the gateway ports of {missing}");
+            problems.push(("DrainBlockerMissing", message));
+        }
+
+        let messages = Vec::from_iter(problems.iter().map(|(_, message)| message.as_str()));
+        match problems.first() {
+            Some((reason, _)) => Err((reason, messages.join("; "))),
+            None => Ok(()),
+        }
     }
 
     /// Describes the probes that are unanswered on some gateway, and answered on none.

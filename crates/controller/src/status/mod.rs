@@ -60,6 +60,8 @@ pub struct ChassisFacts<'a> {
     pub health: BTreeMap<&'a str, &'a Assessment>,
     pub unavailable_ports: Option<UnavailablePorts>,
     pub failed_tunnels: Vec<FailedTunnel>,
+    /// Why `kubectl drain` would not wait for a gateway, by node name.
+    pub missing_blockers: BTreeMap<String, String>,
     pub daemons: DaemonReport,
 }
 

@@ -86,7 +86,8 @@ pub fn format_failure(failure: &RolloutFailure) -> String {
     )
 }
 
-/// Describes what keeps the node from its update or from its next step, if that is another node.
+/// Describes what keeps the node from its update or from its next step, if that is another node
+/// or a blocked move.
 pub(super) fn describe_delay(
     node: &RolloutNode,
     decision: &Decision,
@@ -98,6 +99,10 @@ pub(super) fn describe_delay(
             node.name(),
             format_name_list(&Vec::from_iter(ids.iter().map(name_of)))
         ));
+    }
+    if node.is_move_blocked() && node.current_update()?.step == UpdateStep::Parking {
+        let cause = node.assessed.chassis_node.lifecycle().message.as_ref()?;
+        return Some(format!("{}: {cause}", node.name()));
     }
     let is_blocked = node.awaits_move && node.current_update()?.step == UpdateStep::Staging;
     is_blocked.then(|| "gateway ports are moving".to_owned())

@@ -186,6 +186,8 @@ impl ControlPlane {
             "chart/templates/kept/crd-protection.yaml",
             "chart/templates/kept/node-account.yaml",
             "manifests/base/rbac.yaml",
+            // It owns the drain blockers. Nothing runs its pods.
+            "manifests/base/controller.yaml",
         ] {
             self.apply_file(&repository_root().join(file));
         }

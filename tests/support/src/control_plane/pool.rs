@@ -15,10 +15,11 @@ const DEFAULT_POOL_SIZE: usize = 6;
 const MAX_CONCURRENT_DELETES: usize = 16;
 
 /// The kinds whose leftover objects would affect the next test, in deletion order.
-const KINDS_TO_CLEAN_UP: [Kind; 9] = [
+const KINDS_TO_CLEAN_UP: [Kind; 10] = [
     kube_api::OVN_CHASSIS,
     kube_api::OVN_CHASSIS_NODE,
     kube_api::JOB,
+    kube_api::DISRUPTION_BUDGET,
     kube_api::POD,
     kube_api::DAEMON_SET,
     kube_api::OVN_CENTRAL,

@@ -2,10 +2,11 @@
 //!
 //! The results of [`heartbeat`], [`probes`] and [`bfd`] are stored in `status.lifecycle`, where
 //! [`crate::health`] reads them. [`networks`] and [`outage`] derive from the node's health which of
-//! its ports are cut off.
+//! its ports are cut off. [`transfers`] shows whether its connections could follow its ports.
 
 pub mod bfd;
 pub mod heartbeat;
 pub mod networks;
 pub mod outage;
 pub mod probes;
+pub mod transfers;

@@ -22,8 +22,7 @@ pub fn find_lost(cloud: &impl Cloud, node: &AssessedNode) -> Option<BTreeSet<Str
 
     // Looking up the networks of the ports takes a database query. It is skipped if all networks of
     // the node have failed.
-    let mut mappings = spec.settings.bridge_mappings.iter();
-    if mappings.all(|mapping| failed.contains(&mapping.physical_network)) {
+    if read_mapped(cloud, &id).is_some_and(|mapped| mapped.is_subset(failed)) {
         return Some(failed.clone());
     }
     let networks = cloud.networks()?;

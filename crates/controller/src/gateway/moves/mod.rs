@@ -9,7 +9,7 @@
 //! | 1 | [`ports`], [`batches`] | Which priorities change next? None while a batch is in transit |
 //! | 2 | [`claims`] | Has a gateway failed to claim its ports? Then the next plan avoids it |
 //! | 3 | [`preconditions`] | May the next batch start, or does a node restart or compute flows? |
-//! | 4 | [`transfers`] | Have the connections of the batch been copied? |
+//! | 4 | [`transfers`] | Have the connections of the batch been copied? If they cannot be, step 3 blocks it |
 //! | 5 | [`release`] | Once no batch is left: have the old gateways removed their flows? |
 //!
 //! The caller commits [`Decision::transaction`], and reports that with [`Move::record_commit`].
@@ -31,19 +31,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use ovn_chassis_api::ids::SystemId;
-use ovn_chassis_api::names::FORCE_DRAIN_ANNOTATION;
-use ovn_chassis_api::{LastGateway, MoveState, NodePhase, ParkingCause, Role, TransferSummary};
-use ovn_chassis_runtime::k8s::nodes::is_annotated;
+use ovn_chassis_api::{MoveState, NodePhase, ParkingCause, Role, TransferSummary};
 
 use self::claims::{Bindings, CLAIM_TIMEOUT};
 use self::decision::Decision;
 use self::ports::{Leaving, PortStatus, PortTracker};
-use self::preconditions::{BatchReadiness, Preconditions};
+use self::preconditions::{BatchReadiness, Preconditions, is_forced};
 use self::recipients::Recipients;
 use self::release::Release;
 use self::transaction::{Direction, Transaction};
 use self::transfers::{Transfers, Wait};
 use super::cloud::{AssessedNode, Cloud, Now};
+use super::last_gateway;
 use super::plan::{self, PlanError, Source, failed_successors};
 use super::wait::{POLL_INTERVAL, SLOW_POLL_INTERVAL, time_until};
 
@@ -227,13 +226,14 @@ impl Move {
             return;
         };
 
-        decision.readiness = self.preconditions.check(
-            input.cloud,
-            input.node,
-            recipients,
-            batch,
-            input.now.monotonic,
-        );
+        let (cloud, now) = (input.cloud, input.now.monotonic);
+        let loss = self.transfers.find_obstacle(cloud, batch, now);
+        decision.readiness = match loss.filter(|_| input.can_wait_for_connections()) {
+            Some(loss) => BatchReadiness::Blocked(loss),
+            None => self
+                .preconditions
+                .check(cloud, input.node, recipients, batch, now),
+        };
         decision.state = Some(MoveState::Running);
         match &decision.readiness {
             BatchReadiness::Ready => {}
@@ -243,6 +243,7 @@ impl Move {
             BatchReadiness::Busy(_, time_left) => decision.requeue.within(*time_left),
             BatchReadiness::Restarts(_) => decision.requeue.within(POLL_INTERVAL),
             BatchReadiness::Blocked(_) => {
+                self.preconditions.interrupt();
                 decision.state = Some(MoveState::Blocked);
                 decision.requeue.within(SLOW_POLL_INTERVAL);
             }
@@ -254,6 +255,7 @@ impl Move {
         let current = transfers::Input {
             id: input.id,
             is_enabled: input.node.chassis.transfers_connections(),
+            can_wait: input.can_wait_for_connections(),
             readiness: &decision.readiness,
             now: input.now,
         };
@@ -343,6 +345,33 @@ impl Move {
     }
 }
 
+/// Describes why the node `id` could not carry its ports if its priorities were restored now.
+///
+/// # Errors
+///
+/// Fails while the data that a return needs has not been read from the databases.
+pub fn find_return_obstacle(
+    cloud: &impl Cloud,
+    node: &AssessedNode,
+    id: &SystemId,
+) -> Result<Option<String>, PlanError> {
+    let chassis_node = &node.chassis_node;
+    let failure = chassis_node.failed_return().map(String::as_str);
+    let has_failed = chassis_node.lifecycle().placement.is_failing();
+    // As in any return, a node whose daemons have yet to start counts as healthy.
+    let problem = node.health.problem().filter(|_| !node.health.is_new);
+    let problem = (problem.or(failure))
+        .or(has_failed.then_some("it has stopped forwarding"))
+        .or(node.health.stop.map(|_| "it is being stopped"));
+    if let Some(problem) = problem {
+        return Ok(Some(problem.to_owned()));
+    }
+
+    let plan = plan::read_return_plan(cloud, id)?;
+    let recipients = Recipients::read(cloud, id).ok_or(PlanError::NetworksPending)?;
+    Ok(recipients.describe_ineligible(&plan.restoration))
+}
+
 /// Returns where the ports of a node have to move, if anywhere.
 fn select_direction(
     phase: NodePhase,
@@ -365,7 +394,7 @@ fn select_direction(
     }
 }
 
-impl<C> Input<'_, C> {
+impl<C: Cloud> Input<'_, C> {
     /// Ends a move that is no longer wanted after the batch that is on its way.
     fn drop_unwanted_batch(&self, decision: &mut Decision) {
         // The ports of a node that is about to be unparked would only have to come back.
@@ -399,10 +428,21 @@ impl<C> Input<'_, C> {
         let chassis_node = &self.node.chassis_node;
         let is_draining =
             chassis_node.phase() == NodePhase::MovingTraffic && !chassis_node.keeps_rows();
-        let mut node = self.node.node.iter();
-        is_draining
-            && self.node.chassis.last_gateway() == LastGateway::Block
-            && node.any(|node| !is_annotated(node, FORCE_DRAIN_ANNOTATION))
+        is_draining && last_gateway::blocks_drain(self.cloud, self.node)
+    }
+
+    /// Whether the ports had better stay than move without their connections. That is so in a park,
+    /// a cordon, a restart by the operator and a return, unless the node fails or stops meanwhile.
+    fn can_wait_for_connections(&self) -> bool {
+        use ParkingCause::{Cordon, Request, Restart};
+
+        let node = self.node;
+        let is_planned = matches!(self.parking, None | Some(Request | Cordon | Restart));
+        let must_leave = !node.chassis_node.keeps_rows()
+            || is_forced(node)
+            || node.health.stop.is_some()
+            || self.source.outage.is_some();
+        node.chassis.transfers_connections() && is_planned && !must_leave
     }
 
     /// Whether no port is left to move, or the move is abandoned.

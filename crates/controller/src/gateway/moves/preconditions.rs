@@ -139,7 +139,6 @@ impl Preconditions {
 
         let hosts = BTreeSet::from_iter(batch.read_hosts(cloud).into_values().flatten());
         if let Some(obstacle) = find_obstacle(cloud, &activity, node, recipients, batch, &hosts) {
-            self.interrupt();
             return BatchReadiness::Blocked(obstacle);
         }
 
@@ -233,7 +232,8 @@ fn find_obstacle<C: Cloud>(
     obstacle.or_else(|| activity.describe_pause())
 }
 
-fn is_forced(node: &AssessedNode) -> bool {
+/// Whether the node is parked with `--force`.
+pub fn is_forced(node: &AssessedNode) -> bool {
     let node = node.node.as_ref();
     let annotations = node.and_then(|node| node.metadata.annotations.as_ref());
     annotations.is_some_and(|all| all.get(PARK_ANNOTATION).is_some_and(|v| v == PARK_FORCED))

@@ -18,11 +18,12 @@ use ovn_chassis_api::{FailedSuccessor, GatewayPorts, NodePhase, ProbeFailure};
 use ovn_chassis_ovn::indexed::NotSynced;
 use ovn_chassis_ovn::northbound::GatewayView;
 
-use self::peers::{Availability, Peer, adjust_for_stop, availability, is_in_hold_down};
+use self::peers::{Availability, Peer, adjust_for_stop, availability};
 use self::successors::{MoveCause, MovePlan, ReturnPlan, outranks, plan_move, plan_return};
 use super::checks::networks::{self, read_mapped};
 use super::checks::outage::{Hosts, Outage, find_outage};
 use super::cloud::{AssessedNode, Cloud};
+use super::parking::has_just_recovered;
 
 /// The maximum number of port names in `status.lifecycle.gatewayPorts`, across all entries.
 const MAX_PORT_NAMES: usize = 1000;
@@ -220,7 +221,7 @@ impl<'a, C: Cloud> Source<'a, C> {
             let has_lost_network = !peer.failed_networks.is_empty();
             peer.availability = availability(&node, has_lost_network, must_yield, self.now);
             peer.problem = node.health.problem().map(format);
-            peer.is_in_hold_down = !has_lost_network && is_in_hold_down(&node, self.now);
+            peer.has_just_recovered = !has_lost_network && has_just_recovered(&node, self.now);
             if self.is_stopping {
                 adjust_for_stop(&node, peer);
             }

@@ -46,8 +46,8 @@ pub struct Peer {
     pub networks: BTreeSet<String>,
     /// Those on which it does not forward.
     pub failed_networks: BTreeSet<String>,
-    /// It has failed recently, and has yet to work for its hold-down time.
-    pub is_in_hold_down: bool,
+    /// See [`crate::gateway::parking::has_just_recovered`].
+    pub has_just_recovered: bool,
     /// What is wrong with it, as `NODE: CAUSE`.
     pub problem: Option<String>,
 }
@@ -114,7 +114,7 @@ pub fn availability(
         .chassis_node
         .planned_restart()
         .map(|restart| match restart {
-            PlannedRestart::Imminent => true,
+            PlannedRestart::Imminent => placement.port_move != Some(MoveState::Blocked),
             PlannedRestart::Running(since) | PlannedRestart::Recovering(since) => {
                 reported_age(since, now).unsigned_abs() < RESTART_GRACE_PERIOD.get()
             }
@@ -157,14 +157,4 @@ fn is_out_of_service(node: &AssessedNode) -> bool {
     let cause = node.chassis_node.parking_cause();
 
     node.node.as_deref().is_some_and(is_requested) || cause == Some(ParkingCause::FailedReturn)
-}
-
-/// Whether the node has failed recently, and its hold-down time is running or about to start.
-pub fn is_in_hold_down(node: &AssessedNode, now: Timestamp) -> bool {
-    let placement = &node.chassis_node.lifecycle().placement;
-    let mut parking = placement.parking.iter();
-    let is_recovering = node.health.works() || node.health.is_restarting;
-    placement.hold_down.is_some()
-        && is_recovering
-        && parking.any(|parking| !parking.is_hold_down_over(now))
 }

@@ -392,12 +392,12 @@ impl Planner<'_> {
             && outage.all(|own| own.is_certain)
     }
 
-    /// Returns whether a port that is cut off must wait for the end of a candidate's hold-down. A
+    /// Returns whether a port that is cut off must wait for a candidate that has just recovered. A
     /// traffic flood or an ARP policer makes the probe fail on whichever gateway has the ports, so
-    /// they would otherwise keep moving.
+    /// they would otherwise move every few seconds.
     fn awaits_hold_down(&self, port: &GatewayPort, candidate: &Candidate) -> bool {
         let peer = self.peers.get(&candidate.chassis);
-        peer.is_some_and(|peer| peer.is_in_hold_down)
+        peer.is_some_and(|peer| peer.has_just_recovered)
             && self.bound.contains(&port.name)
             && self.urgent_rows.contains(&candidate.row)
             && !self.confirmed_rows.contains(&candidate.row)

@@ -54,9 +54,10 @@ impl Simulation {
     }
 
     /// A cloud with the default `spec.drain`, in which a cordon moves no ports.
-    fn with_default_policy() -> Self {
+    fn ignoring_cordons() -> Self {
         let mut simulation = Self::default();
-        Arc::make_mut(&mut simulation.world.chassis).spec.drain = Default::default();
+        Arc::make_mut(&mut simulation.world.chassis).spec.drain =
+            serde_json::from_value(serde_json::json!({"onCordon": "Ignore"})).unwrap();
         simulation
     }
 }
@@ -108,7 +109,7 @@ fn unclaimed_port_goes_to_the_next_gateway(#[case] request: Request, #[case] pha
 /// Port 6 would move again when the cordoned node reboots.
 #[test]
 fn drain_avoids_a_cordoned_successor() {
-    let mut simulation = Simulation::with_default_policy();
+    let mut simulation = Simulation::ignoring_cordons();
     simulation.apply(&Event::Ask(3, Request::Cordon));
     simulation.apply(&Event::Ask(2, Request::RemoveLabel));
     simulation.wait(30);
@@ -116,8 +117,8 @@ fn drain_avoids_a_cordoned_successor() {
 }
 
 #[test]
-fn only_the_annotation_parks_by_default() {
-    let mut simulation = Simulation::with_default_policy();
+fn only_the_annotation_parks_if_cordons_are_ignored() {
+    let mut simulation = Simulation::ignoring_cordons();
     simulation.apply(&Event::Ask(0, Request::Cordon));
     simulation.wait(30);
     assert_eq!(simulation.host(), Some(0));
@@ -446,7 +447,7 @@ fn unused_network_neither_parks_nor_disqualifies() {
 }
 
 #[test]
-fn flood_does_not_keep_moving_the_ports() {
+fn flood_moves_the_ports_once_per_hold_down_at_most() {
     let mut simulation = Simulation::default();
     simulation.apply(&Event::Flood(FOREVER));
     let mut failovers = 0;
@@ -455,7 +456,7 @@ fn flood_does_not_keep_moving_the_ports() {
         simulation.wait(1);
         failovers += i32::from(simulation.host() != host);
     }
-    assert!((1..=7).contains(&failovers), "{failovers}");
+    assert!((1..=180 / 15).contains(&failovers), "{failovers}");
 }
 
 #[rstest]
@@ -471,6 +472,23 @@ fn only_a_failed_probe_waits_for_the_hold_down(#[case] fault: Fault, #[case] hos
     assert_eq!(simulation.host(), Some(host));
 
     simulation.wait(10);
+    assert_eq!(simulation.host(), Some(1));
+}
+
+#[test]
+fn failed_probe_waits_only_for_the_first_hold_down() {
+    let mut simulation = Simulation::default();
+    // The hold-down time grows to four minutes.
+    for _ in 0..5 {
+        simulation.apply(&Event::Fail(1, Fault::Uplink, 5));
+        simulation.wait(15);
+    }
+    for other in 2..GATEWAYS {
+        simulation.apply(&Event::Fail(other, Fault::Uplink, FOREVER));
+    }
+
+    simulation.apply(&Event::Fail(0, Fault::Switch, FOREVER));
+    simulation.wait(15);
     assert_eq!(simulation.host(), Some(1));
 }
 

@@ -1,10 +1,7 @@
 //! Fixed histories in which the kubelet stops a gateway, and its preStop hook waits for the ports.
 
-use std::sync::Arc;
-
 use ovn_chassis_api::{NodePhase, ParkingCause};
 use rstest::rstest;
-use serde_json::{from_value, json};
 
 use super::{Event, Simulation};
 use crate::model::connections::enable;
@@ -74,8 +71,6 @@ fn drain_that_cannot_finish_does_not_delay_the_stop(
     #[values(Fault::Uplink, Fault::NoClaims)] fault: Fault,
 ) {
     let mut simulation = two_gateways();
-    let policy = from_value(json!({"lastGateway": "Block"})).unwrap();
-    Arc::make_mut(&mut simulation.world.chassis).spec.drain = policy;
     simulation.apply(&Event::Ask(0, Request::RemoveLabel));
     simulation.wait(1);
     simulation.apply(&Event::Fail(1, fault, 600));

@@ -1,6 +1,6 @@
-//! Fixed histories with `spec.drain.transferConnections`.
+//! Fixed histories with agents that transfer connections.
 
-use ovn_chassis_api::{NodePhase, TransferAction, TransferProblem, TransferSummary};
+use ovn_chassis_api::{MoveState, NodePhase, TransferAction, TransferProblem, TransferSummary};
 use rstest::rstest;
 
 use super::{Event, Simulation};
@@ -51,8 +51,39 @@ impl Simulation {
         self.request(&[0], Request::Park, NodePhase::Parked, |_| {})
     }
 
+    /// Goes on without the connections that cannot be copied.
+    fn force_park(&mut self) -> i64 {
+        self.request(&[0], Request::ForcePark, NodePhase::Parked, |_| {})
+    }
+
+    fn is_blocked(&self) -> bool {
+        let placement = &self.world.machines[0].chassis_node.lifecycle().placement;
+        placement.port_move == Some(MoveState::Blocked)
+    }
+
+    /// Runs until the move of the first gateway is blocked, which must take at most `seconds`.
+    #[track_caller]
+    fn wait_until_blocked(&mut self, seconds: i64) {
+        for _ in 0..seconds {
+            self.wait(1);
+            if self.is_blocked() {
+                return;
+            }
+        }
+        panic!(
+            "the move is not blocked:\n{}",
+            self.world.history.join("\n")
+        );
+    }
+
+    /// Drops all transfers, and runs until the gateways have noticed.
+    fn raise_firewall(&mut self) {
+        self.connections.is_blocked = true;
+        self.wait(2 * CONNECT_SECONDS + SYNC_SECONDS);
+    }
+
     fn park_until_first_batch(&mut self) {
-        self.apply(&Event::Ask(0, Request::Park));
+        self.apply(&Event::Ask(0, Request::ForcePark));
         self.wait_for_batch(0, 1);
     }
 
@@ -130,7 +161,7 @@ fn connections_follow_an_unclaimed_port() {
 #[case::unreachable(
     |s: &mut Simulation| s.connections.is_blocked = true,
     TransferProblem::Unreachable,
-    (LOST_SECONDS / CONNECT_SECONDS + 1) * (CONNECT_SECONDS + SYNC_SECONDS)
+    2 * (CONNECT_SECONDS + SYNC_SECONDS)
 )]
 #[case::slow(
     |s: &mut Simulation| s.connections.duration = 3600,
@@ -142,7 +173,7 @@ fn connections_follow_an_unclaimed_port() {
     TransferProblem::TimedOut,
     LOST_SECONDS + LIMIT_SECONDS + 3 * SYNC_SECONDS
 )]
-fn failing_peer_delays_a_move_for_a_limited_time(
+fn failing_peer_delays_a_forced_move_for_a_limited_time(
     #[case] fail: fn(&mut Simulation),
     #[case] problem: TransferProblem,
     #[case] max_delay: i64,
@@ -151,7 +182,7 @@ fn failing_peer_delays_a_move_for_a_limited_time(
     let mut simulation = Simulation::with_ports(&ports).with_transfers();
     fail(&mut simulation);
 
-    let delay = simulation.park() - Simulation::with_ports(&ports).park();
+    let delay = simulation.force_park() - Simulation::with_ports(&ports).park();
     assert!(delay <= max_delay, "{delay}");
     assert_eq!(simulation.count_ports(1), 100);
     assert_eq!(simulation.problems(0), [problem]);
@@ -175,7 +206,6 @@ fn unreachable_peer_in_one_batch_does_not_end_the_transfers() {
     let mut simulation = Simulation::with_ports(&[&[0, 1][..]; 9]).with_transfers();
     simulation.connections.is_blocked = true;
     simulation.park_until_first_batch();
-    simulation.wait(CONNECT_SECONDS + SYNC_SECONDS);
     simulation.connections.is_blocked = false;
 
     simulation.park();
@@ -187,7 +217,7 @@ fn unreachable_peer_in_one_batch_does_not_end_the_transfers() {
 fn successor_that_stalls_in_every_transfer_still_gets_the_ports() {
     let mut simulation = Simulation::with_ports(&[&[0, 1]]).with_transfers();
     simulation.connections.duration = 20;
-    simulation.apply(&Event::Ask(0, Request::Park));
+    simulation.apply(&Event::Ask(0, Request::ForcePark));
     for _ in 0..10 {
         simulation.wait(15);
         simulation.apply(&Event::Fail(1, Fault::Hung, 5));
@@ -323,7 +353,7 @@ fn first_pass_counts_without_a_second() {
 fn new_leader_reports_earlier_failures() {
     let mut simulation = Simulation::with_ports(&[&[0, 1][..]; 9]).with_transfers();
     simulation.connections.is_blocked = true;
-    simulation.apply(&Event::Ask(0, Request::Park));
+    simulation.apply(&Event::Ask(0, Request::ForcePark));
     while simulation.count_ports(1) == 0 {
         simulation.wait(1);
     }
@@ -378,4 +408,107 @@ fn chassis_that_steals_a_port_gets_no_transfer() {
     world.has_changed = true;
     leader.run(world, monitor, extension).unwrap();
     assert_eq!(world.machines[2].chassis_node.lifecycle().transfers, []);
+}
+
+#[rstest]
+#[case::firewall(|s: &mut Simulation| s.raise_firewall(), 2 * SYNC_SECONDS)]
+#[case::new_firewall(
+    |s: &mut Simulation| s.connections.is_blocked = true,
+    2 * CONNECT_SECONDS + 4 * SYNC_SECONDS
+)]
+#[case::full_table(
+    |s: &mut Simulation| s.connections.problem = Some(TransferProblem::TableFull),
+    3 * SYNC_SECONDS
+)]
+fn planned_move_waits_for_a_repair(
+    #[case] fail: fn(&mut Simulation),
+    #[case] seconds: i64,
+    #[values(Request::Park, Request::Cordon)] request: Request,
+) {
+    let mut simulation = Simulation::with_ports(&[&[0, 1][..]; 9]).with_transfers();
+    fail(&mut simulation);
+    simulation.apply(&Event::Ask(0, request));
+    simulation.wait_until_blocked(seconds);
+    simulation.wait(100);
+    assert_eq!(simulation.count_ports(0), 9);
+
+    simulation.connections.is_blocked = false;
+    simulation.connections.problem = None;
+    simulation.request(&[0], request, NodePhase::Parked, |_| {});
+    assert_eq!(simulation.oldest_missing(), None);
+    assert_eq!(simulation.problems(0), []);
+}
+
+#[test]
+fn return_waits_for_a_repair_and_then_goes_on_at_once() {
+    let mut simulation = Simulation::with_ports(&[&[0, 1]]).with_transfers();
+    simulation.park();
+    simulation.raise_firewall();
+    simulation.apply(&Event::Ask(0, Request::Release));
+    simulation.wait(1000);
+    assert_eq!(simulation.count_ports(1), 1);
+
+    simulation.connections.is_blocked = false;
+    simulation.wait(4 * SYNC_SECONDS);
+    assert_eq!(simulation.count_ports(0), 1);
+    assert_eq!(simulation.oldest_missing(), None);
+}
+
+#[test]
+fn routers_without_connections_move_despite_a_firewall() {
+    let mut simulation = Simulation::with_ports(&[&[0, 1][..]; 9]).with_transfers();
+    simulation.connections.is_idle = true;
+    simulation.raise_firewall();
+
+    simulation.park();
+    assert_eq!(simulation.count_ports(1), 9);
+}
+
+#[test]
+fn old_agent_that_cannot_count_may_have_connections() {
+    let mut simulation = Simulation::with_ports(&[&[0, 1]]).with_transfers();
+    let status = simulation.world.machines[0].status();
+    status.transfer_endpoint.as_mut().unwrap().runs_checks = None;
+    simulation.connections.is_idle = true;
+    simulation.raise_firewall();
+
+    simulation.apply(&Event::Ask(0, Request::Park));
+    simulation.wait_until_blocked(2 * CONNECT_SECONDS + 4 * SYNC_SECONDS);
+}
+
+#[rstest]
+#[case::hook(Event::Stop(0))]
+#[case::failover(Event::Fail(0, Fault::Uplink, 3600))]
+#[case::removed_label(Event::Ask(0, Request::RemoveLabel))]
+#[case::forced_park(Event::Ask(0, Request::ForcePark))]
+fn move_that_cannot_wait_goes_on_at_once(
+    #[case] event: Event,
+    #[values(false, true)] is_parked: bool,
+) {
+    let mut simulation = Simulation::with_ports(&[&[0, 1]]).with_transfers();
+    simulation.raise_firewall();
+    if is_parked {
+        simulation.apply(&Event::Ask(0, Request::Park));
+        simulation.wait_until_blocked(2 * SYNC_SECONDS);
+    }
+
+    simulation.apply(&event);
+    simulation.wait(CONNECT_SECONDS - 1);
+    assert_eq!(simulation.count_ports(1), 1);
+}
+
+/// Its entries would stay for days, because it does not see the connections close.
+#[test]
+fn blocked_batch_is_not_copied_to_its_other_successor() {
+    let ports = [&[0, 1][..], &[0, 1], &[0, 2]];
+    let mut simulation = Simulation::with_ports(&ports).with_transfers();
+    simulation.world.machines[2].status().transfer_endpoint = None;
+    simulation.apply(&Event::Ask(0, Request::Park));
+    simulation.wait_until_blocked(30);
+    assert_eq!(simulation.count_ports(1), 1);
+
+    // Only the router that has moved adds entries, one per second.
+    let before = simulation.connections.count_on(1);
+    simulation.wait(100);
+    assert_eq!(simulation.connections.count_on(1), before + 100);
 }

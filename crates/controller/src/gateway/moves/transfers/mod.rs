@@ -11,17 +11,21 @@
 //! ```
 //!
 //! A pass starts only after the wait for the batch's preconditions. That wait can take many
-//! seconds, during which a first copy would become stale. Each pass has a deadline, and the ports
-//! move whatever its result. Nothing but the summary is stored, so a new leader skips the second
-//! copy of one batch.
+//! seconds, during which a first copy would become stale. Each pass has a deadline. Nothing but the
+//! summary is stored, so a new leader skips the second copy of one batch.
+//!
+//! If a first copy fails, a move that can wait has the old gateway count the connections, and is
+//! blocked if there are any. Any other move goes on without them.
 
+mod batch;
+mod obstacle;
 mod pass;
 mod routes;
 mod summary;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use k8s_openapi::jiff::Timestamp;
 use ovn_chassis_api::ids::SystemId;
@@ -29,19 +33,22 @@ use ovn_chassis_api::{
     ConnectionTransfer, MoveState, OVNChassisNode, TransferAction, TransferProblem, TransferResult,
 };
 
+use self::batch::Batch;
+use self::obstacle::Obstacle;
 pub use self::pass::Assignment;
-use self::pass::{Outcome, Pass};
-use self::routes::{Route, Routers};
+use self::pass::{Kind, Outcome, Pass};
+use self::routes::Route;
 use self::summary::Summary;
 use super::ports::Progress;
 use super::preconditions::BatchReadiness;
-use crate::gateway::checks::outage::Hosts;
+use super::transaction::Transaction;
 use crate::gateway::cloud::{Cloud, Now};
 
 /// After this many first copies in a row have failed, a batch skips that pair of gateways.
 const MAX_FAILURES: u32 = 2;
-/// How much time one move may lose in passes that break off or have to be repeated. What is left
-/// of it is the timeout of a pass. Once none is left, a pair that is skipped stays skipped.
+/// How much time a move that cannot wait may lose in passes that break off or have to be repeated.
+/// What is left of it is the timeout of a pass. Once none is left, a pair that is skipped stays
+/// skipped.
 const LOST_TIME_LIMIT: Duration = Duration::from_secs(60);
 /// The shortest timeout of a pass.
 const MIN_TIMEOUT: Duration = Duration::from_secs(12);
@@ -53,6 +60,8 @@ pub struct Input<'a> {
     pub id: &'a SystemId,
     /// `spec.drain.transferConnections`.
     pub is_enabled: bool,
+    /// The move waits rather than lose connections.
+    pub can_wait: bool,
     /// Whether the batch that is due may start, if there is one.
     pub readiness: &'a BatchReadiness,
     pub now: Now,
@@ -69,19 +78,9 @@ impl Input<'_> {
 pub enum Wait {
     /// A pass, for at most this long. The agents have yet to get these assignments.
     Pass(Duration, Vec<Assignment>),
-    /// A first copy has failed, perhaps because a gateway is down. The caller sends the agents a
-    /// new sync request, and the copy is repeated once they have answered.
+    /// A first copy has failed, perhaps because a gateway is down. The caller checks the
+    /// preconditions again, which include [`Transfers::find_obstacle`] and a new sync request.
     Retry,
-}
-
-/// A batch between its two copies.
-#[derive(Clone, Debug, Default)]
-struct Batch {
-    /// Its ports, and where they were.
-    hosts: Hosts,
-    /// Where the first copy has gone.
-    routers: Routers,
-    first_results: BTreeMap<Route, TransferResult>,
 }
 
 /// The first copies on one route that have failed in a row.
@@ -103,6 +102,8 @@ pub struct Transfers {
     /// See [`LOST_TIME_LIMIT`].
     lost_time: Duration,
     failures: BTreeMap<Route, Failures>,
+    /// Set from a blocked attempt until a batch moves.
+    obstacle: Option<Obstacle>,
     pub summary: Summary,
 }
 
@@ -119,9 +120,17 @@ impl Transfers {
             if let Some(wait) = self.poll_pass(cloud, input, progress) {
                 return Some(wait);
             }
-            if self.may_next_move(cloud, input, progress) {
-                self.let_next_move(cloud, progress);
-                return None;
+            if self.has_current_next(cloud, input, progress) {
+                if self.block_for_loss(cloud, input) {
+                    return Some(Wait::Retry);
+                }
+                let mut pass = self.create_pass(input);
+                if !self.add_next(cloud, input, &mut pass) {
+                    self.let_next_move(cloud, progress);
+                    return None;
+                }
+                self.pass = Some(pass);
+                continue;
             }
             // Either the batch has been committed, or it has to wait again. In that case its ports
             // have not moved, so it gets no second copy, and later another first one.
@@ -132,17 +141,38 @@ impl Transfers {
         }
     }
 
+    /// Describes the connections that `batch` would lose, until another attempt is due.
+    pub fn find_obstacle(
+        &self,
+        cloud: &impl Cloud,
+        batch: &Transaction,
+        now: Instant,
+    ) -> Option<String> {
+        let obstacle = self.obstacle.as_ref()?;
+        let routers = routes::predict(cloud, &batch.read_hosts(cloud), batch);
+        let applies = routers.contains_key(obstacle.route()) && obstacle.persists(cloud, now);
+        applies.then(|| obstacle.describe(cloud))
+    }
+
     /// Completes the summary, unless a batch still lacks its second copy.
     pub fn end_move(&mut self, now: Timestamp) {
         if self.next.is_none() && self.previous.is_none() {
             self.failures.clear();
             self.lost_time = Duration::ZERO;
+            self.obstacle = None;
             self.summary.complete(now);
         }
     }
 
-    fn time_left(&self) -> Duration {
-        LOST_TIME_LIMIT.saturating_sub(self.lost_time)
+    fn time_left(&self, input: Input<'_>) -> Duration {
+        match input.can_wait {
+            true => LOST_TIME_LIMIT,
+            false => LOST_TIME_LIMIT.saturating_sub(self.lost_time),
+        }
+    }
+
+    fn create_pass(&self, input: Input<'_>) -> Pass {
+        Pass::new(input.id, input.now, self.time_left(input).max(MIN_TIMEOUT))
     }
 
     /// Whether the batch that is due still has a port of [`Self::next`].
@@ -162,7 +192,10 @@ impl Transfers {
         let mut pass = self.pass.take()?;
         if !self.is_next_due(progress) {
             // After a failover, a first copy would replace entries that are in use.
-            pass.cancel_first_copies();
+            pass.cancel_all(Kind::FirstCopy);
+        }
+        if !self.is_next_due(progress) || !input.can_wait {
+            pass.cancel_all(Kind::Count);
         }
         pass.cancel_unsafe_deletions(cloud);
         if let Some(wait) = pass.poll(cloud, input.now.monotonic) {
@@ -180,15 +213,23 @@ impl Transfers {
         let previous = self.previous.take().unwrap_or_default();
         let mut wait = None;
         for outcome in outcomes {
-            if !outcome.is_first {
-                let first = previous.first_results.get(&outcome.route);
-                self.summary.add_counts(cloud, first, &outcome);
-                continue;
+            match outcome.kind {
+                Kind::FirstCopy => {
+                    if has_failed(&outcome.result) {
+                        wait = Some(Wait::Retry);
+                    }
+                    self.record_first_copy(outcome);
+                }
+                Kind::SecondCopy => {
+                    let first = previous.first_results.get(&outcome.route);
+                    self.summary.add_counts(cloud, first, &outcome);
+                }
+                Kind::Count => {
+                    if let Some(next) = &mut self.next {
+                        next.counts.insert(outcome.route, outcome.result.missed);
+                    }
+                }
             }
-            if has_failed(&outcome.result) {
-                wait = Some(Wait::Retry);
-            }
-            self.record_first_copy(outcome);
         }
         wait
     }
@@ -222,11 +263,53 @@ impl Transfers {
                 .all(is_copied)
     }
 
-    /// Whether the batch that is due has a current first copy, or no time is left for another.
-    fn may_next_move(&self, cloud: &impl Cloud, input: Input<'_>, progress: &Progress) -> bool {
+    /// Whether [`Self::next`] is still the batch that is due, or no time is left for another copy.
+    fn has_current_next(&self, cloud: &impl Cloud, input: Input<'_>, progress: &Progress) -> bool {
         let is_usable =
-            || self.time_left().is_zero() || !self.is_next_outdated(cloud, input, progress);
+            || self.time_left(input).is_zero() || !self.is_next_outdated(cloud, input, progress);
         self.is_next_due(progress) && is_usable()
+    }
+
+    /// Gives up the attempt if [`Self::next`] would lose connections, and the move can wait.
+    fn block_for_loss(&mut self, cloud: &impl Cloud, input: Input<'_>) -> bool {
+        let next = self.next.as_ref().filter(|_| input.can_wait);
+        let Some(loss) = next.and_then(|next| next.find_loss(cloud)) else {
+            return false;
+        };
+        let earlier = self.obstacle.as_ref();
+        self.obstacle = Some(Obstacle::new(cloud, loss, earlier, input.now.monotonic));
+        self.next = None;
+        self.failures.clear();
+        true
+    }
+
+    /// Adds what [`Self::next`] still needs to a pass. Returns false if that is nothing.
+    ///
+    /// A route that may block the move goes first. Otherwise each blocked attempt would leave
+    /// copies on the other successors, which never see those connections close.
+    fn add_next(&self, cloud: &impl Cloud, input: Input<'_>, pass: &mut Pass) -> bool {
+        let Some(next) = &self.next else {
+            return false;
+        };
+        let mut routes = Vec::from_iter(next.list_uncopied());
+        if input.can_wait {
+            let uncounted = next.list_uncounted(cloud);
+            if !uncounted.is_empty() {
+                next.add_counts(pass, uncounted);
+                return true;
+            }
+            let suspect = self.obstacle.as_ref().map(Obstacle::route);
+            if let Some(suspect) = suspect.filter(|route| routes.contains(route)) {
+                routes = vec![suspect];
+            }
+        }
+
+        for (route, routers) in &next.routers {
+            if routes.contains(&route) {
+                pass.add_first_copy(cloud, route.clone(), routers);
+            }
+        }
+        !routes.is_empty()
     }
 
     /// Reduces the batch that is due to the ports that were copied, and reports that copy's
@@ -240,6 +323,7 @@ impl Transfers {
         for (route, result) in &next.first_results {
             self.summary.add_problem(cloud, route, result.problem);
         }
+        self.obstacle = None;
     }
 
     /// Returns a pass with the copies that are due, or `None` if there are none yet.
@@ -260,32 +344,27 @@ impl Transfers {
             return None;
         }
 
-        let mut pass = Pass::new(input.id, input.now, self.time_left().max(MIN_TIMEOUT));
-        self.add_second_copies(cloud, &mut pass);
+        let mut pass = self.create_pass(input);
+        self.add_second_copies(cloud, input, &mut pass);
         if let Some(due) = due {
-            let hosts = due.read_hosts(cloud);
-            let mut next = Batch {
-                routers: routes::predict(cloud, &hosts, due),
-                hosts,
-                first_results: BTreeMap::new(),
-            };
-            for (route, routers) in next.routers.clone() {
-                match self.find_lasting_failure(&route) {
-                    Some(result) => _ = next.first_results.insert(route, result.clone()),
-                    None => pass.add_first_copy(cloud, route, routers),
+            let mut next = Batch::new(cloud, due);
+            for route in next.routers.keys() {
+                if let Some(result) = self.find_lasting_failure(route) {
+                    next.first_results.insert(route.clone(), result.clone());
                 }
             }
             self.next = Some(next);
+            self.add_next(cloud, input, &mut pass);
         }
         Some(pass)
     }
 
-    fn add_second_copies(&mut self, cloud: &impl Cloud, pass: &mut Pass) {
+    fn add_second_copies(&mut self, cloud: &impl Cloud, input: Input<'_>, pass: &mut Pass) {
         let Some(previous) = &self.previous else {
             return;
         };
         let moved = routes::observe(cloud, &previous.hosts);
-        if !moved.is_empty() && !self.time_left().is_zero() {
+        if !moved.is_empty() && !self.time_left(input).is_zero() {
             // Each batch makes one more attempt.
             for failures in self.failures.values_mut() {
                 failures.count = failures.count.min(MAX_FAILURES - 1);
@@ -302,7 +381,7 @@ impl Transfers {
                 true => TransferAction::SendAndDelete,
                 false => TransferAction::Send,
             };
-            pass.add_second_copy(cloud, route, routers, action);
+            pass.add_second_copy(cloud, route, &routers, action);
         }
     }
 

@@ -1,7 +1,6 @@
 //! The transfers that run together, and so share one walk of the old gateway's table. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -14,6 +13,7 @@ use ovn_chassis_api::{
 
 use super::Wait;
 use super::routes::{Route, hosts_any};
+use crate::gateway::checks::transfers::{Endpoint, find_problem};
 use crate::gateway::cloud::{Cloud, Now};
 use crate::gateway::wait::time_until;
 
@@ -23,23 +23,33 @@ const REPORT_DELAY: Duration = Duration::from_secs(3);
 /// A new value for `status.lifecycle.transfers`, and the version of the object that it is for.
 pub type Assignment = (Arc<OVNChassisNode>, Vec<ConnectionTransfer>);
 
-/// One copy of the connections that take one route.
+/// What the agents do with the connections that take one route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// They copy them before the ports move.
+    FirstCopy,
+    SecondCopy,
+    /// The old gateway counts them, because the first copy has failed.
+    Count,
+}
+
+/// The result for one route.
 #[derive(Clone, Debug)]
 pub struct Outcome {
     pub route: Route,
-    /// It is made before the ports move.
-    pub is_first: bool,
+    pub kind: Kind,
     /// The number of routers.
     pub routers: usize,
     pub result: TransferResult,
 }
 
-/// A copy, and what the agents have to do for it.
+/// A copy or a count, and what the agents have to do for it.
 #[derive(Clone, Debug)]
 struct Transfer {
     outcome: Outcome,
-    /// The ends at the source and at the destination. `None` if it cannot start.
-    ends: Option<[ConnectionTransfer; 2]>,
+    /// The source's end, then the destination's if it takes part. The last one reports the result.
+    /// Empty if it cannot start.
+    ends: Vec<(SystemId, ConnectionTransfer)>,
     is_running: bool,
     /// Some routers did not fit into an OVNChassisNode.
     is_truncated: bool,
@@ -70,9 +80,9 @@ impl Pass {
         now - self.start.monotonic
     }
 
-    pub fn add_first_copy(&mut self, cloud: &impl Cloud, route: Route, routers: BTreeSet<String>) {
+    pub fn add_first_copy(&mut self, cloud: &impl Cloud, route: Route, routers: &BTreeSet<String>) {
         let actions = [TransferAction::Send, TransferAction::Replace];
-        self.add(cloud, route, routers, actions);
+        self.add_copy(cloud, Kind::FirstCopy, route, routers, actions);
     }
 
     /// `action` is that of the source.
@@ -80,68 +90,87 @@ impl Pass {
         &mut self,
         cloud: &impl Cloud,
         route: Route,
-        routers: BTreeSet<String>,
+        routers: &BTreeSet<String>,
         action: TransferAction,
     ) {
-        self.add(cloud, route, routers, [action, TransferAction::Add]);
+        let actions = [action, TransferAction::Add];
+        self.add_copy(cloud, Kind::SecondCopy, route, routers, actions);
     }
 
-    fn add(
+    pub fn add_count(&mut self, route: Route, routers: &BTreeSet<String>) {
+        let end = (route.source.clone(), TransferAction::Count, None);
+        self.add(Kind::Count, route, routers, Ok(vec![end]));
+    }
+
+    fn add_copy(
         &mut self,
         cloud: &impl Cloud,
+        kind: Kind,
         route: Route,
-        routers: BTreeSet<String>,
+        routers: &BTreeSet<String>,
         [sending, receiving]: [TransferAction; 2],
     ) {
-        let is_first = receiving == TransferAction::Replace;
-        let listed = self.select_routers(&routers, is_first);
-        let source = read_endpoint(cloud, &route.source);
-        let endpoints = source.zip(read_endpoint(cloud, &route.destination));
+        let ends = read_endpoints(cloud, &route).map(|[source, destination]| {
+            vec![
+                (route.source.clone(), sending, Some(destination)),
+                (route.destination.clone(), receiving, Some(source)),
+            ]
+        });
+        self.add(kind, route, routers, ends);
+    }
 
-        let unique = format!(
-            "{} {route:?} {receiving:?} {}",
-            self.move_of, self.start.wall
-        );
-        let build_end = |action, (address, fingerprint): (SocketAddr, String)| ConnectionTransfer {
-            id: sha256_hex(&unique, TRANSFER_ID_LENGTH),
-            move_of: self.move_of.to_string(),
-            action,
-            address: address.to_string(),
-            fingerprint,
-            routers: listed.clone(),
-            timeout_seconds: self.timeout.as_secs().try_into().unwrap_or(i32::MAX),
+    /// Each of the `ends` is a chassis, its action, and its peer.
+    fn add(
+        &mut self,
+        kind: Kind,
+        route: Route,
+        routers: &BTreeSet<String>,
+        ends: Result<Vec<(SystemId, TransferAction, Option<Endpoint>)>, TransferProblem>,
+    ) {
+        let listed = self.select_routers(routers, kind);
+        let has_room = !listed.is_empty() && self.transfers.len() < MAX_TRANSFERS;
+        let (ends, problem) = match ends {
+            Ok(ends) if has_room => (ends, None),
+            Ok(_) => (Vec::new(), Some(TransferProblem::BatchTooLarge)),
+            Err(problem) => (Vec::new(), Some(problem)),
         };
-        let ends = match endpoints {
-            None => Err(TransferProblem::NotOffered),
-            Some(_) if listed.is_empty() || self.transfers.len() >= MAX_TRANSFERS => {
-                Err(TransferProblem::BatchTooLarge)
-            }
-            Some((source, destination)) => Ok([
-                build_end(sending, destination),
-                build_end(receiving, source),
-            ]),
-        };
+
+        let unique = format!("{} {route:?} {kind:?} {}", self.move_of, self.start.wall);
+        let ends = ends.into_iter().map(|(chassis, action, peer)| {
+            let peer = peer.map(|peer| (peer.address.to_string(), peer.fingerprint));
+            let (address, fingerprint) = peer.unwrap_or_default();
+            let end = ConnectionTransfer {
+                id: sha256_hex(&unique, TRANSFER_ID_LENGTH),
+                move_of: self.move_of.to_string(),
+                action,
+                address,
+                fingerprint,
+                routers: listed.clone(),
+                timeout_seconds: self.timeout.as_secs().try_into().unwrap_or(i32::MAX),
+            };
+            (chassis, end)
+        });
 
         self.transfers.push(Transfer {
             outcome: Outcome {
                 route,
-                is_first,
+                kind,
                 routers: routers.len(),
                 result: TransferResult {
-                    problem: ends.as_ref().err().copied(),
+                    problem,
                     ..TransferResult::default()
                 },
             },
-            is_running: ends.is_ok(),
+            ends: ends.collect(),
+            is_running: problem.is_none(),
             is_truncated: listed.len() < routers.len(),
-            ends: ends.ok(),
         });
     }
 
     /// Returns those `routers` that fit into an OVNChassisNode, beside the others of their batch.
-    fn select_routers(&self, routers: &BTreeSet<String>, is_first: bool) -> Vec<String> {
+    fn select_routers(&self, routers: &BTreeSet<String>, kind: Kind) -> Vec<String> {
         let outcomes = self.transfers.iter().map(|transfer| &transfer.outcome);
-        let same_batch = outcomes.filter(|other| other.is_first == is_first);
+        let same_batch = outcomes.filter(|other| other.kind == kind);
         let listed: usize = same_batch.map(|other| other.routers).sum();
         let room = MAX_TRANSFER_ROUTERS.saturating_sub(listed);
 
@@ -163,9 +192,9 @@ impl Pass {
         (is_running || is_withdrawing).then_some(Wait::Pass(time_left?, assignments))
     }
 
-    /// Ends and withdraws the first copies that have no result yet.
-    pub fn cancel_first_copies(&mut self) {
-        self.cancel(|outcome, _| outcome.is_first);
+    /// Ends and withdraws the transfers of this kind that have no result yet.
+    pub fn cancel_all(&mut self, kind: Kind) {
+        self.cancel(|outcome, _| outcome.kind == kind);
     }
 
     /// Ends and withdraws the copies that delete the entries of a router that has come back.
@@ -180,12 +209,12 @@ impl Pass {
     /// `is_selected` gets the source's end of each transfer that is running.
     fn cancel(&mut self, is_selected: impl Fn(&Outcome, &ConnectionTransfer) -> bool) {
         for transfer in &mut self.transfers {
-            if let Some([sending, _]) = &transfer.ends
+            if let Some((_, sending)) = transfer.ends.first()
                 && transfer.is_running
                 && is_selected(&transfer.outcome, sending)
             {
                 transfer.time_out();
-                transfer.ends = None;
+                transfer.ends.clear();
                 self.has_cancelled = true;
             }
         }
@@ -195,14 +224,12 @@ impl Pass {
     fn plan_assignments(&self, cloud: &impl Cloud) -> Vec<Assignment> {
         let mut by_chassis: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for Transfer { outcome, ends, .. } in &self.transfers {
-            let route = &outcome.route;
-            let sending = ends.iter().map(|[source, _]| source);
-            by_chassis.entry(&route.source).or_default().extend(sending);
-            let receiving = ends.iter().map(|[_, destination]| destination);
-            by_chassis
-                .entry(&route.destination)
-                .or_default()
-                .extend(receiving);
+            // A gateway without an end may still have one of an earlier pass.
+            by_chassis.entry(&outcome.route.source).or_default();
+            by_chassis.entry(&outcome.route.destination).or_default();
+            for (chassis, end) in ends {
+                by_chassis.entry(chassis).or_default().push(end);
+            }
         }
 
         let assignments = by_chassis.into_iter().filter_map(|(chassis, own)| {
@@ -225,20 +252,19 @@ impl Pass {
 
 impl Transfer {
     fn poll(&mut self, cloud: &impl Cloud, is_overdue: bool) {
-        let Some([_, end]) = self.ends.as_ref().filter(|_| self.is_running) else {
+        let Some((reporter, end)) = self.ends.last().filter(|_| self.is_running) else {
             return;
         };
-        let route = &self.outcome.route;
-        let is_gone = |chassis| read_endpoint(cloud, chassis).is_none();
+        let is_gone = |(chassis, _): &(SystemId, _)| read_agent(cloud, chassis).is_none();
 
-        if let Some(mut result) = read_result(cloud, &route.destination, &end.id) {
+        if let Some(mut result) = read_result(cloud, reporter, &end.id) {
             if self.is_truncated {
                 result.missed = None;
                 result.problem.get_or_insert(TransferProblem::BatchTooLarge);
             }
             self.outcome.result = result;
             self.is_running = false;
-        } else if is_overdue || is_gone(&route.source) || is_gone(&route.destination) {
+        } else if is_overdue || self.ends.iter().any(is_gone) {
             self.time_out();
         }
     }
@@ -249,20 +275,22 @@ impl Transfer {
     }
 }
 
-/// Returns the address and the fingerprint of an agent that can take part in a transfer.
-fn read_endpoint(cloud: &impl Cloud, chassis: &SystemId) -> Option<(SocketAddr, String)> {
-    let node = cloud
-        .node(chassis)
-        .filter(|node| node.health.is_current())?;
-    let ip = node.chassis_node.transfer_ip()?;
-    let endpoint = node
-        .chassis_node
-        .status
-        .as_ref()?
-        .transfer_endpoint
-        .clone()?;
-    let port = endpoint.port.try_into().ok()?;
-    Some((SocketAddr::new(ip, port), endpoint.fingerprint))
+/// Returns the node of a chassis whose agent takes part in transfers.
+pub fn read_agent(cloud: &impl Cloud, chassis: &SystemId) -> Option<Arc<OVNChassisNode>> {
+    let node = cloud.node(chassis)?;
+    node.chassis_node.transfer_endpoint()?;
+    node.health.is_current().then_some(node.chassis_node)
+}
+
+/// Returns the source and the destination of a route, or why a copy is known to fail on it.
+pub fn read_endpoints(cloud: &impl Cloud, route: &Route) -> Result<[Endpoint; 2], TransferProblem> {
+    let agents = read_agent(cloud, &route.source).zip(read_agent(cloud, &route.destination));
+    let (source, destination) = agents.ok_or(TransferProblem::NotOffered)?;
+    if let Some(problem) = find_problem(&source, &destination) {
+        return Err(problem);
+    }
+    let endpoints = Endpoint::of(&source).zip(Endpoint::of(&destination));
+    endpoints.map(Into::into).ok_or(TransferProblem::NotOffered)
 }
 
 fn read_result(cloud: &impl Cloud, chassis: &SystemId, id: &str) -> Option<TransferResult> {

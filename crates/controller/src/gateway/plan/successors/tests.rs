@@ -29,7 +29,7 @@ fn peer(id: &SystemId) -> Peer {
         availability,
         networks,
         failed_networks: BTreeSet::from_iter(failed_network.map(|n| format!("physnet{n}"))),
-        is_in_hold_down: false,
+        has_just_recovered: false,
         problem: problem.map(|problem| format!("{id}: {problem}")),
     }
 }
