@@ -15,6 +15,8 @@ LAB_BINARY = $(shell source tests/lab/settings.bash && lab_binary)
 CARGO_BENCHMARK = OVN_CHASSIS_TEST_BINARY=$(LAB_BINARY) $(CARGO_TEST)
 RUN_BENCHMARK = $(CARGO_BENCHMARK) --test process -- --ignored --nocapture
 SCRIPTS = $(shell git grep -lE '^.!/.*(bash|sh)$$' -- .ci benches hooks release tests ':!*.rs' ':!*.md')
+# The other Python files have no type annotations.
+PYTHON_SOURCES := benches/moves/connections.py
 
 .PHONY: help demo test test-smoke test-full test-unit test-integration test-e2e test-upgrade \
 	test-neutron chaos model model-large fuzz bench bench-pod-replacement bench-transfer bench-moves \
@@ -98,11 +100,13 @@ scale: packages tools ## Measure the controller (N='100 1000 3000' nodes, PORTS=
 	tests/lab/build-binary
 	N="$(N)" $(RUN_BENCHMARK) scale::
 
-lint: tools ## Check formatting, Rust, shell scripts, workflows, generated files and dependencies
+lint: tools ## Check formatting, Rust, shell scripts, Python, workflows, generated files and dependencies
 	cargo fmt --all --check
 	cargo clippy --locked --workspace --all-targets --all-features -- -D warnings
 	@echo shellcheck
 	@$(TOOLS)/shellcheck $(SCRIPTS) $$(git ls-files '*.bash' '*.bats')
+	$(TOOLS)/ruff check --no-cache --quiet --extend-select ANN $(PYTHON_SOURCES)
+	$(TOOLS)/mypy --cache-dir=/dev/null --follow-imports=silent $(PYTHON_SOURCES)
 	$(TOOLS)/actionlint -shellcheck $(TOOLS)/shellcheck
 	$(CARGO_TEST) --quiet --test layers --test golden
 	tests/dependencies

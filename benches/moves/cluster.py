@@ -14,7 +14,7 @@ LONG_AGO = "2020-01-01T00:00:00Z"
 READY = [{"type": "Ready", "status": "True", "lastTransitionTime": LONG_AGO}]
 
 
-def install(cloud, binary):
+def install(cloud, binary, has_transfers=False):
     central = cloud.central
     start_api_server(central)
     central.run(f"kubectl apply --server-side -k {os.environ['REPO']}/manifests/crds")
@@ -37,7 +37,8 @@ def install(cloud, binary):
         "externalPods": {"selector": {"matchLabels": {"app": "chassis"}}},
         "nodeSelector": {"chassis": "true"},
         "gateway": {"nodeSelector": {"gateway": "true"}},
-        "bridgeMappings": [{"physicalNetwork": "physnet1", "bridge": "br-ext"}],
+        # No kubelet would run a drain blocker, and the userspace datapath cannot transfer.
+        "drain": {"onCordon": "Ignore", "transferConnections": has_transfers},
     }
     create(central, "ovn.openstack.c5c3.io/v1alpha1", "OVNChassis", {"name": "bench"}, spec)
     central.start("controller", f"{binary} controller --identity=bench --image=unused")

@@ -8,6 +8,7 @@ Columns, in seconds where they are times:
   idle       the longest gap before the move, which is the resolution of the other two
   batches    transactions that changed priorities
   measured   those that moved a router with traffic
+  entries    the conntrack entries on the gateways that have the ports afterwards
 """
 
 import argparse
@@ -18,6 +19,7 @@ from pathlib import Path
 from statistics import mean
 
 import cluster
+import connections
 from cloud import ACTIVE_PRIORITY, Cloud
 from hosts import hide_namespaces, wait_until
 from traffic import Traffic
@@ -27,7 +29,7 @@ AFTER_SECONDS = 10
 # Together with the above, this covers the hold-down time of a parked gateway.
 IDLE_SECONDS = 5
 DIRECTIONS = "outbound", "inbound"
-ROW = "{:16} {:5} {:>9} {:>13} {:>13} {:>6} {:>8} {:>9}"
+ROW = "{:16} {:5} {:>9} {:>13} {:>13} {:>6} {:>8} {:>9} {:>8}"
 
 
 def move_in_one_transaction(cloud, _binary, is_return):
@@ -54,7 +56,8 @@ def measure(cloud, traffic, binary, strategy, is_return):
     time.sleep(IDLE_SECONDS)
     start = time.time()
     STRATEGIES[strategy](cloud, binary, is_return)
-    wait_for_ports(cloud, cloud.gateways[:1] if is_return else cloud.gateways[1:])
+    hosts = cloud.gateways[:1] if is_return else cloud.gateways[1:]
+    wait_for_ports(cloud, hosts)
     duration = time.time() - start
 
     time.sleep(AFTER_SECONDS)
@@ -72,6 +75,7 @@ def measure(cloud, traffic, binary, strategy, is_return):
         f"{idle:.2f}",
         len(batches),
         sum(map(traffic.covers, batches)),
+        connections.count_entries(hosts),
     )
 
 
@@ -82,6 +86,7 @@ def parse_arguments():
     parser.add_argument("--routers", type=int, required=True)
     parser.add_argument("--successors", type=int, choices=range(1, 10), required=True)
     parser.add_argument("--repetitions", type=int, required=True)
+    parser.add_argument("--connections", type=int, required=True)
     parser.add_argument("--vlan", type=int, required=True)
     parser.add_argument("strategies", nargs="+", choices=STRATEGIES)
     arguments = parser.parse_args()
@@ -102,16 +107,21 @@ def main():
     wait_for_ports(cloud, cloud.gateways[:1])
     traffic.start()
     wait_until("traffic in all flows", traffic.is_steady)
+    if arguments.connections:
+        connections.fill(cloud, arguments.connections)
+        for gateway in cloud.gateways:
+            connections.disguise_datapath(gateway)
     # The baseline shares the processors with these processes too.
-    cluster.install(cloud, arguments.binary)
+    cluster.install(cloud, arguments.binary, has_transfers=arguments.connections > 0)
     time.sleep(AFTER_SECONDS)
 
     version = cloud.central.run("ovn-controller --version").split()[1]
     print(f"\nOVN {version}, {arguments.routers} routers, {arguments.successors} successors")
     print(f"VLAN {arguments.vlan}" if arguments.vlan else "Flat network")
-    print("Userspace datapath, bfd-mult=60, no transfer of connections")
+    print(f"Userspace datapath, bfd-mult=60, {arguments.connections} conntrack entries")
     print("Gaps: mean, longest")
-    print(ROW.format("strategy", "move", "duration", *DIRECTIONS, "idle", "batches", "measured"))
+    counts = "batches", "measured", "entries"
+    print(ROW.format("strategy", "move", "duration", *DIRECTIONS, "idle", *counts))
     for strategy in arguments.strategies * arguments.repetitions:
         for is_return in False, True:
             print(measure(cloud, traffic, arguments.binary, strategy, is_return))
