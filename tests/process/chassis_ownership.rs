@@ -2,12 +2,15 @@
 
 use std::collections::HashMap;
 
+use rstest::rstest;
 use serde_json::{Value, json};
 use test_support::central::Topology;
 use test_support::kube_api::{NAMESPACE, NODE, OVN_CENTRAL, OVN_CHASSIS, OVN_CHASSIS_NODE};
 use test_support::sidecar::grant_permissions;
 use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World, hash8};
 use test_support::{poll_until, poll_until_true};
+
+use crate::gateways::wait_for_message;
 
 /// The node that two OVNChassis select.
 const SHARED_NODE: &str = "shared-a";
@@ -184,5 +187,35 @@ fn orphan_policy_keeps_rows() {
     let object = world.kube.get(NODE, "", node).unwrap();
     assert_eq!(object["metadata"]["labels"][CHASSIS_LABEL], "true");
     assert_eq!(world.central.chassis_names(), [id]);
+    assert_eq!(world.central.gateway_rows().len(), 2);
+}
+
+#[rstest]
+#[case::wrong_selector(json!({"nodeSelector": {CHASSIS_LABEL: "yes"}}), Some("true"), "selector")]
+#[case::lost_labels(json!({}), None, "lost their labels")]
+fn recreated_chassis_stops_no_daemons(
+    #[case] spec: Value,
+    #[case] label: Option<&str>,
+    #[case] cause: &str,
+) {
+    let nodes = ["again-a", "again-b"];
+    let world = world_with_gateways("again", &nodes);
+    let [a, b] = nodes.map(|node| world.recorded_system_id(node));
+    world.seed_gateway_ports("lr0", 1, &[(&a, 2), (&b, 1)]);
+    delete_chassis(&world);
+    wait_for_chassis_deletion(&world);
+
+    for node in nodes {
+        world.label(node, &[(CHASSIS_LABEL, label)]);
+    }
+    world.create_chassis(spec);
+    for node in nodes {
+        world.wait_applied(node);
+    }
+    world.wait_condition_message("NodesReady", "False", "RemovalBlocked", &nodes);
+    for node in nodes {
+        wait_for_message(&world, node, &[cause, "gateway ports"]);
+    }
+    assert!(nodes.iter().all(|node| world.owner_label(node).is_some()));
     assert_eq!(world.central.gateway_rows().len(), 2);
 }

@@ -10,9 +10,9 @@ use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 use ovn_chassis_api::names::{
-    ALLOW_LEAVING_ANNOTATION, ALLOW_LEAVING_CHASSIS, ALLOW_LEAVING_GATEWAY,
+    ALLOW_LEAVING_ANNOTATION, ALLOW_LEAVING_CHASSIS, ALLOW_LEAVING_GATEWAY, SYSTEM_ID_ANNOTATION,
 };
-use ovn_chassis_api::{OVNChassis, OVNChassisNode, Role, Selectors};
+use ovn_chassis_api::{NodePhase, OVNChassis, OVNChassisNode, Role, Selectors};
 
 use crate::gateway::cloud::AssessedNode;
 
@@ -148,16 +148,22 @@ pub fn has_recent_removal(node: &OVNChassisNode, now: Timestamp) -> bool {
     time.is_some_and(|time| time.0 > now - MASS_REMOVAL_WINDOW)
 }
 
-/// Describes what keeps the node's chassis role in use. A registered node without a current count
-/// may have workloads.
+/// Describes what keeps the node's chassis role in use. A node that has been registered may have
+/// workloads, unless it has a current count. That includes one of an earlier OVNChassis.
 pub fn list_hosted(node: &AssessedNode) -> Vec<String> {
     let chassis_node = &node.chassis_node;
+    let mut annotations = node.node.iter().map(|node| node.annotations());
+    let is_annotated = annotations.any(|all| all.contains_key(SYSTEM_ID_ANNOTATION));
+    // Its gateway rows are not known while it is pending.
+    let is_joining = is_annotated && chassis_node.phase() == NodePhase::Pending;
+    let was_registered = is_annotated || chassis_node.spec.system_id.is_some();
+
     let status = chassis_node.status.as_ref();
     let counted = status.filter(|status| status.workloads.is_some());
-    let mut items = match counted.filter(|_| node.health.absence.is_none()) {
+    let mut items = match counted.filter(|_| node.health.absence.is_none() && !is_joining) {
         Some(status) => status.describe_workloads(),
-        None if chassis_node.spec.system_id.is_none() => Vec::new(),
-        None => vec!["an unknown number of virtual machines".to_owned()],
+        None if was_registered => vec!["an unknown number of virtual machines".to_owned()],
+        None => Vec::new(),
     };
     if chassis_node.lifecycle().placement.has_gateway_rows {
         items.push("gateway ports".to_owned());

@@ -49,13 +49,14 @@ pub fn plan(chassis: &OVNChassis, chassis_node: &OVNChassisNode, node: &Node) ->
 }
 
 /// Returns the patch for a Node whose OVNChassis is deleted. In sidecar mode, the owner label stays,
-/// because the user's daemons may select it.
+/// because the user's daemons may select it. So do the selectors, which protect the node from a
+/// mistake in a new OVNChassis.
 pub fn plan_orphaning(chassis_node: &OVNChassisNode, node: &Node) -> Option<Value> {
-    let mut patch = plan_release(chassis_node, node)?;
-    if chassis_node.spec.external && !chassis_node.phase().is_shutting_down() {
-        patch.as_object_mut()?.remove("labels");
+    let release = plan_release(chassis_node, node)?;
+    if !chassis_node.spec.external || chassis_node.phase().is_shutting_down() {
+        return Some(release);
     }
-    Some(patch)
+    Some(json!({ "annotations": { ALLOW_LEAVING_ANNOTATION: null, FORCE_DRAIN_ANNOTATION: null } }))
 }
 
 /// Returns the patch that removes the owner label, if the Node has it. That terminates the pods
