@@ -16,8 +16,8 @@ use super::view::NodeView;
 pub struct ParkArgs {
     #[command(flatten)]
     nodes: NodeArgs,
-    /// Move the gateway ports even if this node or others are not in sync with the Southbound
-    /// database, which interrupts traffic.
+    /// Move the gateway ports even if their connections cannot be copied, or if this node or others
+    /// are not in sync with the Southbound database. Both interrupt traffic.
     #[arg(long)]
     force: bool,
 }

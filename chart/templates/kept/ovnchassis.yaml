@@ -67,7 +67,7 @@ spec:
                 description: |-
                   Maps physical networks to bridges (`external_ids:ovn-bridge-mappings`). Missing bridges are
                   created. With `externalPods`, nothing is mapped or created, and a network needs an entry
-                  only for its `probe`.
+                  only for its `probe`, or to announce that a rollout removes or moves it.
                 items:
                   description: Maps a physical network to a bridge.
                   properties:
@@ -432,8 +432,8 @@ spec:
                 default: Orphan
                 description: |-
                   What happens when this object is deleted. `Orphan` leaves the rows in the OVN databases.
-                  `Drain` drains every node first. Neither applies to `kubectl delete --cascade=orphan`, which
-                  keeps the daemons running. Defaults to `Orphan`.
+                  `Drain` drains every node first, and is not allowed with `externalPods`. Neither applies to
+                  `kubectl delete --cascade=orphan`, which keeps the daemons running. Defaults to `Orphan`.
                 enum:
                 - Orphan
                 - Drain

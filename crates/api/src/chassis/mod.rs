@@ -192,7 +192,7 @@ pub struct OVNChassisSpec {
 
     /// Maps physical networks to bridges (`external_ids:ovn-bridge-mappings`). Missing bridges are
     /// created. With `externalPods`, nothing is mapped or created, and a network needs an entry
-    /// only for its `probe`.
+    /// only for its `probe`, or to announce that a rollout removes or moves it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64))]
     #[x_kube(validation = Rule::new("self.all(m, self.exists_one(n, n.physicalNetwork == \
@@ -314,8 +314,8 @@ pub struct OVNChassisSpec {
     pub drain: Option<DrainPolicy>,
 
     /// What happens when this object is deleted. `Orphan` leaves the rows in the OVN databases.
-    /// `Drain` drains every node first. Neither applies to `kubectl delete --cascade=orphan`, which
-    /// keeps the daemons running. Defaults to `Orphan`.
+    /// `Drain` drains every node first, and is not allowed with `externalPods`. Neither applies to
+    /// `kubectl delete --cascade=orphan`, which keeps the daemons running. Defaults to `Orphan`.
     #[serde(default)]
     pub deletion_policy: DeletionPolicy,
 
