@@ -153,19 +153,21 @@ pub fn has_recent_removal(node: &OVNChassisNode, now: Timestamp) -> bool {
 pub fn list_hosted(node: &AssessedNode) -> Vec<String> {
     let chassis_node = &node.chassis_node;
     let mut annotations = node.node.iter().map(|node| node.annotations());
-    let is_annotated = annotations.any(|all| all.contains_key(SYSTEM_ID_ANNOTATION));
-    // Its gateway rows are not known while it is pending.
-    let is_joining = is_annotated && chassis_node.phase() == NodePhase::Pending;
-    let was_registered = is_annotated || chassis_node.spec.system_id.is_some();
+    let was_registered = chassis_node.spec.system_id.is_some()
+        || annotations.any(|all| all.contains_key(SYSTEM_ID_ANNOTATION));
 
     let status = chassis_node.status.as_ref();
     let counted = status.filter(|status| status.workloads.is_some());
-    let mut items = match counted.filter(|_| node.health.absence.is_none() && !is_joining) {
+    let mut items = match counted.filter(|_| node.health.absence.is_none()) {
         Some(status) => status.describe_workloads(),
         None if was_registered => vec!["an unknown number of virtual machines".to_owned()],
         None => Vec::new(),
     };
-    if chassis_node.lifecycle().placement.has_gateway_rows {
+
+    // The rows of a pending node may not have been read yet, so its flag stands in for them.
+    let may_have_rows =
+        chassis_node.phase() == NodePhase::Pending && chassis_node.has_gateway_flag();
+    if may_have_rows || chassis_node.lifecycle().placement.has_gateway_rows {
         items.push("gateway ports".to_owned());
     }
     items
