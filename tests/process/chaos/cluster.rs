@@ -119,7 +119,8 @@ impl<P: Pods> Cluster<P> {
         empty_southbound.ctl(&["init"]);
 
         // With this policy, only the deletion of a Node asks for a port to lose its last gateway.
-        let drain = json!({"lastGateway": "Block"});
+        // The nodes forward in userspace, so they cannot transfer connections.
+        let drain = json!({"lastGateway": "Block", "transferConnections": false});
         let revision = initial_revision(&world);
         let pods = P::install(&world, drain, &revision);
         world.start_controller(&[], &[]);
