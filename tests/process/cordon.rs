@@ -9,6 +9,7 @@ use test_support::sidecar::pod_name;
 use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 use test_support::{Mode, poll_until, poll_until_true, timers};
 
+use crate::chassis_ownership::{delete_chassis, wait_for_chassis_deletion};
 use crate::cluster_policies::forbid_creation;
 use crate::gateways::{VACATED_SETTLE_PERIOD, bind_port};
 use crate::make_before_break::{priorities, wait_lowered, wait_restored};
@@ -350,6 +351,7 @@ fn blocked_drain_keeps_node_parked() {
 /// reach the Northbound database. Returns the system-id of the parked node.
 fn delete_during_outage(nodes: [&str; 2], flags: &[&str]) -> (World, String) {
     let (mut world, [a, _]) = gateway_pair("orphan", nodes, json!({}));
+    world.make_healthy(nodes[0]);
     annotate(&world, nodes[0], PARK_ANNOTATION, Some("true"));
     wait_lowered(&world, &a);
 
@@ -362,11 +364,17 @@ fn delete_during_outage(nodes: [&str; 2], flags: &[&str]) -> (World, String) {
     (world, a)
 }
 
-#[track_caller]
-fn wait_for_chassis_deletion(world: &World) {
-    poll_until_true("the OVNChassis to be deleted", DEFAULT_TIMEOUT, || {
-        world.chassis_object().is_null()
-    });
+/// Nothing would move the ports away if the daemons then start with a dead uplink.
+#[test]
+fn deletion_returns_no_ports_before_the_daemons_have_run() {
+    let (world, [a, _]) = gateway_pair("unborn", ["unborn-a", "unborn-b"], json!({}));
+    annotate(&world, "unborn-a", PARK_ANNOTATION, Some("true"));
+    wait_lowered(&world, &a);
+
+    delete_chassis(&world);
+    wait_for_chassis_deletion(&world);
+    assert_eq!(priorities(&world, &a), [0]);
+    assert!(!world.events("GatewayPriorityNotRestored").is_empty());
 }
 
 #[test]

@@ -134,6 +134,7 @@ pub fn check_orphan_cascade(mode: Mode, spec: Value) {
     let nodes = ["kept-a", "kept-b"];
     let (mut world, [parked, _]) = gateway_pair_in(mode, "kept", nodes, json!({}));
     patch_spec(&world, spec.clone());
+    world.make_healthy(nodes[0]);
     annotate(&world, nodes[0], "ovn.openstack.c5c3.io/park", Some("true"));
     wait_lowered(&world, &parked);
     let before = list_versions(&world);

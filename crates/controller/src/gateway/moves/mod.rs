@@ -345,7 +345,8 @@ impl Move {
     }
 }
 
-/// Describes why the node `id` could not carry its ports if its priorities were restored now.
+/// Describes why the node `id` could not carry its ports if its priorities were restored now. This
+/// is stricter than a return, because no failover can follow.
 ///
 /// # Errors
 ///
@@ -358,9 +359,7 @@ pub fn find_return_obstacle(
     let chassis_node = &node.chassis_node;
     let failure = chassis_node.failed_return().map(String::as_str);
     let has_failed = chassis_node.lifecycle().placement.is_failing();
-    // As in any return, a node whose daemons have yet to start counts as healthy.
-    let problem = node.health.problem().filter(|_| !node.health.is_new);
-    let problem = (problem.or(failure))
+    let problem = (node.health.problem().or(failure))
         .or(has_failed.then_some("it has stopped forwarding"))
         .or(node.health.stop.map(|_| "it is being stopped"));
     if let Some(problem) = problem {
