@@ -16,9 +16,6 @@ pub mod topology;
 use std::panic::catch_unwind;
 use std::time::{Duration, Instant, SystemTime};
 
-use serde_json::json;
-
-use crate::gateways::patch_spec;
 use crate::history;
 use actions::{Action, Fault, Labels};
 use cluster::Cluster;
@@ -140,8 +137,7 @@ impl<P: Pods> Run<P> {
 
     fn remove_nodes(&mut self) {
         self.invariants.allow_ports_without_gateway();
-        let policy = json!({"drain": {"lastGateway": "Proceed"}});
-        patch_spec(&self.cluster.world, policy);
+        self.cluster.world.let_last_gateway_leave();
         for node in NODES {
             self.perform(Action::Label(node, Labels::Neither));
         }

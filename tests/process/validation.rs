@@ -606,6 +606,16 @@ fn sample_is_accepted_and_defaulted() {
     assert_eq!(spec["remoteProbeIntervalMs"], 60_000);
     assert_eq!(spec["datapathType"], "system");
     assert_eq!(spec["deletionPolicy"], "Orphan");
+
+    // A stored default for the other fields of `drain` would look like the user's choice.
+    let name = sample["metadata"]["name"].as_str().unwrap();
+    let patch = json!({"spec": {"drain": {}}});
+    world.kube.merge(OVN_CHASSIS, &world.namespace, name, patch);
+    let stored = world.kube.get(OVN_CHASSIS, &world.namespace, name).unwrap();
+    assert_eq!(
+        stored["spec"]["drain"],
+        json!({"onFailure": "MoveGateways"})
+    );
 }
 
 fn sidecar(mut changes: Value) -> Value {

@@ -460,8 +460,8 @@ impl World {
         self.report_idle(node);
     }
 
-    /// Answers all future sync requests on behalf of the node's agent, which must be stopped. It
-    /// then takes no part in transfers either.
+    /// Stands in for the node's agent, which must be stopped, as one that answers all future sync
+    /// requests and offers no transfers.
     pub fn report_idle(&self, node: &str) {
         let status = json!({"observedSyncGeneration": i32::MAX, "transferEndpoint": null});
         self.merge_node_status(node, status);
