@@ -6,15 +6,13 @@ use std::time::Duration;
 use ovn_chassis_api::{
     ConnectionTransfer, TransferAction, TransferCheck, TransferProblem, TransferResult,
 };
-use ovn_chassis_conntrack::{Counts, PullError, Transfer, Zones};
+use ovn_chassis_conntrack::{Counts, Limits, PullError, Transfer, Zones};
 use ovn_chassis_ovsdb::Replica;
 
 use crate::ovs::datapath::integration_bridge;
 
 /// A router has one zone for SNAT, and one for DNAT and load balancers.
 const ZONE_SUFFIXES: [&str; 2] = ["_snat", "_dnat"];
-/// Longer than the wait for the connection, so that a firewall is reported as `Unreachable`.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// Returns the zones that `ovn-controller` has allocated, or `None` if the integration bridge does
 /// not use the kernel datapath. See `external_ids:ct-zone-*` in ovn-controller(8).
@@ -56,7 +54,8 @@ pub fn parse_check(assigned: &TransferCheck) -> Option<Transfer> {
         address: assigned.address.parse().ok()?,
         fingerprint: assigned.fingerprint.clone(),
         zones: BTreeSet::new(),
-        timeout: CHECK_TIMEOUT,
+        // Longer than the wait for the connection, so that a firewall is reported as `Unreachable`.
+        timeout: 2 * Limits::default().connect_timeout,
         is_final: false,
     })
 }

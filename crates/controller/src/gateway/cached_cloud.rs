@@ -122,10 +122,9 @@ impl Cloud for CachedCloud<'_> {
         own.chain(self.other_nodes()).collect()
     }
 
-    fn gateway_names(&self) -> Vec<String> {
-        let nodes = self.ctx.chassis_nodes_of(&self.key).into_iter();
-        let gateways = nodes.filter(|node| node.spec.is_gateway());
-        gateways.map(|node| node.spec.node_name.clone()).collect()
+    fn has_gateway_besides(&self, name: &str) -> bool {
+        let mut nodes = self.ctx.chassis_nodes_of(&self.key).into_iter();
+        nodes.any(|node| node.spec.is_gateway() && node.spec.node_name != name)
     }
 
     fn northbound<T>(&self, read: impl FnOnce(&GatewayIndex) -> T) -> Result<T, NotSynced> {

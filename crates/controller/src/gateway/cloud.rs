@@ -55,8 +55,8 @@ pub trait Cloud {
     /// All nodes. This is slow in a large cloud.
     fn nodes(&self) -> Vec<AssessedNode>;
 
-    /// The nodes of this OVNChassis that have the gateway role or the gateway flag.
-    fn gateway_names(&self) -> Vec<String>;
+    /// Whether another node of this OVNChassis has the gateway role or the gateway flag.
+    fn has_gateway_besides(&self, name: &str) -> bool;
 
     fn northbound<T>(&self, read: impl FnOnce(&GatewayIndex) -> T) -> Result<T, NotSynced>;
 

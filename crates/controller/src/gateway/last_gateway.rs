@@ -37,5 +37,5 @@ fn is_only_gateway(cloud: &impl Cloud, node: &AssessedNode) -> bool {
     if peers.any(|peer| peer.chassis_node.may_host_ports()) {
         return false;
     }
-    cloud.gateway_names().iter().all(|name| name == node.name())
+    !cloud.has_gateway_besides(node.name())
 }

@@ -74,11 +74,10 @@ impl Cloud for View<'_> {
         (0..NODES).map(|index| self.assess(index)).collect()
     }
 
-    fn gateway_names(&self) -> Vec<String> {
+    fn has_gateway_besides(&self, name: &str) -> bool {
         let machines = self.world.machines.iter();
-        let specs = machines.map(|machine| &machine.chassis_node.spec);
-        let gateways = specs.filter(|spec| spec.is_gateway());
-        gateways.map(|spec| spec.node_name.clone()).collect()
+        let mut specs = machines.map(|machine| &machine.chassis_node.spec);
+        specs.any(|spec| spec.is_gateway() && spec.node_name != name)
     }
 
     fn northbound<T>(&self, read: impl FnOnce(&GatewayIndex) -> T) -> Result<T, NotSynced> {

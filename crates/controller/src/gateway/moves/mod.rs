@@ -227,8 +227,8 @@ impl Move {
         };
 
         let (cloud, now) = (input.cloud, input.now.monotonic);
-        let loss = self.transfers.find_obstacle(cloud, batch, now);
-        decision.readiness = match loss.filter(|_| input.can_wait_for_connections()) {
+        let transfers = Some(&self.transfers).filter(|_| input.can_wait_for_connections());
+        decision.readiness = match transfers.and_then(|t| t.find_obstacle(cloud, batch, now)) {
             Some(loss) => BatchReadiness::Blocked(loss),
             None => self
                 .preconditions

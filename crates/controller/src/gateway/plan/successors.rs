@@ -263,7 +263,7 @@ impl Planner<'_> {
         let candidates = port.successors(self.chassis);
         let mut successors = candidates.clone();
         successors.retain(|candidate| self.can_take(candidate));
-        successors.sort_by_key(|c| (self.awaits_hold_down(port, c), self.availability(c)));
+        successors.sort_by_key(|c| (self.must_await_stability(port, c), self.availability(c)));
         let Some(best) = successors.first().map(|first| self.availability(first)) else {
             self.add_port_without_successor(port, &candidates);
             return;
@@ -395,7 +395,7 @@ impl Planner<'_> {
     /// Returns whether a port that is cut off must wait for a candidate that has just recovered. A
     /// traffic flood or an ARP policer makes the probe fail on whichever gateway has the ports, so
     /// they would otherwise move every few seconds.
-    fn awaits_hold_down(&self, port: &GatewayPort, candidate: &Candidate) -> bool {
+    fn must_await_stability(&self, port: &GatewayPort, candidate: &Candidate) -> bool {
         let peer = self.peers.get(&candidate.chassis);
         peer.is_some_and(|peer| peer.has_just_recovered)
             && self.bound.contains(&port.name)
@@ -427,7 +427,7 @@ impl Planner<'_> {
             {
                 true
             }
-            _ if self.awaits_hold_down(port, candidate) => false,
+            _ if self.must_await_stability(port, candidate) => false,
             Availability::Available => true,
             Availability::LastResort | Availability::Overdue | Availability::Unknown => is_best,
             Availability::Busy => is_best && self.urgent_rows.contains(&candidate.row),

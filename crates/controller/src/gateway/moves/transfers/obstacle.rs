@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use backon::{BackoffBuilder, ExponentialBuilder};
 use ovn_chassis_api::lists::format_count;
 use ovn_chassis_api::{TransferFailure, TransferProblem};
 
@@ -11,8 +12,10 @@ use super::routes::Route;
 use crate::gateway::cloud::Cloud;
 
 /// The delay doubles with each attempt that copies, because that may leave entries behind.
-const FIRST_DELAY: Duration = Duration::from_secs(15);
-const MAX_DELAY: Duration = Duration::from_secs(4 * 60);
+const RETRY_BACKOFF: ExponentialBuilder = ExponentialBuilder::new()
+    .with_min_delay(Duration::from_secs(15))
+    .with_max_delay(Duration::from_secs(4 * 60))
+    .without_max_times();
 
 /// The loss for which a move was last blocked.
 #[derive(Clone, Debug)]
@@ -20,8 +23,9 @@ pub struct Obstacle {
     loss: Loss,
     /// What the gateways' own check showed at that time.
     checked: Option<TransferProblem>,
-    since: Instant,
-    delay: Duration,
+    /// How many attempts that copy were blocked before this one.
+    retries: usize,
+    retry_at: Instant,
 }
 
 impl Obstacle {
@@ -29,11 +33,12 @@ impl Obstacle {
     pub fn new(cloud: &impl Cloud, loss: Loss, earlier: Option<&Self>, now: Instant) -> Self {
         let checked = read_endpoints(cloud, &loss.route).err();
         let earlier = earlier.filter(|_| checked.is_none());
+        let retries = earlier.map_or(0, |earlier| earlier.retries + 1);
         Self {
             checked,
             loss,
-            since: now,
-            delay: earlier.map_or(FIRST_DELAY, |earlier| MAX_DELAY.min(earlier.delay * 2)),
+            retries,
+            retry_at: now + RETRY_BACKOFF.build().nth(retries).unwrap_or_default(),
         }
     }
 
@@ -43,7 +48,7 @@ impl Obstacle {
 
     /// Whether the next attempt is not due yet. It is as soon as the check has another result.
     pub fn persists(&self, cloud: &impl Cloud, now: Instant) -> bool {
-        now < self.since + self.delay && read_endpoints(cloud, self.route()).err() == self.checked
+        now < self.retry_at && read_endpoints(cloud, self.route()).err() == self.checked
     }
 
     pub fn describe(&self, cloud: &impl Cloud) -> String {
