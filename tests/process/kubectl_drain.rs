@@ -6,7 +6,7 @@ use test_support::daemon::{Daemon, DaemonCommand};
 use test_support::kube_api::{DISRUPTION_BUDGET, EVENT, NODE, OVN_CHASSIS, POD, RESOURCE_QUOTA};
 use test_support::proxy::ProxyMode;
 use test_support::timers::{LAST_REPLICA_TIMEOUT, Timer};
-use test_support::world::{DEFAULT_TIMEOUT, SYSTEM_NAMESPACE, World};
+use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, SYSTEM_NAMESPACE, World};
 use test_support::{binaries, logs, poll_until, poll_until_true};
 
 use crate::chart::{CHART, helm};
@@ -246,6 +246,29 @@ fn port_without_another_gateway_obeys_last_gateway() {
     cluster.set_drain_spec(json!({"lastGateway": null}));
     world.kube.delete(NODE, "", B);
     cluster.wait_for_no_blockers();
+}
+
+/// Neutron's BGP plugin connects its main router to a router on each chassis in this way.
+#[test]
+fn port_that_is_tied_to_its_chassis_blocks_no_drain() {
+    let cluster = Cluster::new("evict-bgp");
+    let (world, b) = (&cluster.world, &cluster.b);
+    let commands = format!(
+        "lr-add main -- lrp-add main to-b 02:00:00:00:0b:01 fe80::1/64 peer=to-main \
+         -- --id=@row create ha_chassis chassis_name={b} priority=10 \
+         -- --id=@group create ha_chassis_group name=bgp-b ha_chassis=@row \
+         -- set logical_router_port to-b ha_chassis_group=@group"
+    );
+    world.central.nbctl(&Vec::from_iter(commands.split(' ')));
+    bind_port(world, "to-b", b);
+    assert_finishes(cluster.start_drain(B));
+
+    cluster.kubectl(&["uncordon", B]);
+    cluster.wait_for_blocker(B);
+    world.central.nbctl(&["lr-del", "lr0"]);
+    cluster.wait_for_no_blockers();
+    world.label(B, &[(GATEWAY_LABEL, None)]);
+    world.wait_evacuated(B);
 }
 
 #[test]

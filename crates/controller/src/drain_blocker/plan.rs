@@ -55,7 +55,7 @@ fn may_need_to_wait(
 ) -> Result<bool, NotSynced> {
     match last_gateway::policy(cloud, gateway) {
         LastGateway::Proceed => Ok(!find_other_gateways(cloud, id)?.is_empty()),
-        LastGateway::Block => cloud.northbound(|index| index.count(id) > 0),
+        LastGateway::Block => cloud.northbound(|index| index.is_candidate(id)),
     }
 }
 

@@ -209,6 +209,7 @@ impl Databases {
         let rows = Datum::set(port.rows.iter().map(|(_, row)| row.row));
         let row = Row::new()
             .with("name", port.name.as_str())
+            .with("peer", Datum::empty())
             .with("gateway_chassis", rows)
             .with("ha_chassis_group", Datum::empty());
         self.northbound

@@ -19,6 +19,8 @@ struct Parent {
     /// The port's name; `None` for a group.
     port: Option<String>,
     is_router_port: bool,
+    /// It is a router port that connects directly to another router.
+    has_peer: bool,
     children: Vec<Uuid>,
 }
 
@@ -59,6 +61,7 @@ impl Index for GatewayIndex {
     fn tables() -> BTreeMap<String, MonitorRequest> {
         let candidates = MonitorRequest::columns(&["chassis_name", "priority", "external_ids"]);
         let both = ["gateway_chassis", "ha_chassis_group"];
+        let router_port = ["name", "peer", "gateway_chassis", "ha_chassis_group"];
 
         BTreeMap::from([
             ("Gateway_Chassis".to_owned(), candidates.clone()),
@@ -69,7 +72,7 @@ impl Index for GatewayIndex {
             ),
             (
                 "Logical_Router_Port".to_owned(),
-                where_any_set(&["name", "gateway_chassis", "ha_chassis_group"], &both),
+                where_any_set(&router_port, &both),
             ),
             (
                 "Logical_Switch_Port".to_owned(),
@@ -139,6 +142,9 @@ impl GatewayIndex {
     }
 
     /// The candidates of a port or group, including those of the port's group.
+    ///
+    /// A port with a peer and a single chassis has none, because it is not meant to move. Neutron's
+    /// BGP plugin connects each chassis to its main router in this way.
     fn candidates(&self, parent: Uuid) -> Vec<Candidate> {
         let Some(parent) = self.parents.get(&parent) else {
             return Vec::new();
@@ -154,7 +160,17 @@ impl GatewayIndex {
             .iter()
             .chain(group_members)
             .filter_map(|row| self.rows.get(row));
-        rows.cloned().collect()
+        let is_tied = parent.has_peer && rows.clone().count() == 1;
+        rows.filter(|_| !is_tied).cloned().collect()
+    }
+
+    /// Whether the chassis is a candidate for any port.
+    pub fn is_candidate(&self, chassis: &SystemId) -> bool {
+        let parents = |child| linked(&self.referenced_by, &child);
+        let direct = linked(&self.rows_by_chassis, chassis).flat_map(parents);
+        let all = direct.flat_map(|parent| parents(parent).chain([parent]));
+        let mut ports = all.filter_map(|uuid| self.port(uuid));
+        ports.any(|port| !port.candidates.is_empty())
     }
 
     /// Whether there is a gateway port of this name. It may have no candidates.
@@ -302,6 +318,7 @@ fn parse_parent(table: &str, row: &Row) -> Result<Parent, ValueError> {
         return Ok(Parent {
             port: None,
             is_router_port: false,
+            has_peer: false,
             children: row.uuids("ha_chassis")?,
         });
     }
@@ -316,6 +333,7 @@ fn parse_parent(table: &str, row: &Row) -> Result<Parent, ValueError> {
     Ok(Parent {
         port: Some(row.text("name")?.to_owned()),
         is_router_port,
+        has_peer: is_router_port && row.optional_text("peer")?.is_some(),
         children,
     })
 }
@@ -345,6 +363,7 @@ mod tests {
         Some(
             Row::new()
                 .with("name", name)
+                .with("peer", Datum::empty())
                 .with("gateway_chassis", uuid_set(rows))
                 .with("ha_chassis_group", uuid_set(group)),
         )
