@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use test_support::central::Topology;
 use test_support::daemon::run;
 use test_support::kube_api::{NODE, OVN_CENTRAL};
-use test_support::world::{DEFAULT_TIMEOUT, World};
+use test_support::world::{DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 use test_support::{poll_until, poll_until_true, timers};
 
 use crate::chassis_ownership::{delete_chassis, wait_for_chassis_deletion};
@@ -141,6 +141,7 @@ fn uplink_loss_fails_over_and_back() {
 #[rstest]
 #[case::healthy(&[], 9)]
 #[case::dead_uplink(&["physnet1"], 0)]
+#[case::dead_uplink_that_no_port_uses(&["physnet2"], 9)]
 fn deleted_chassis_returns_ports_only_to_a_working_gateway(
     #[case] failed: &[&str],
     #[case] priority: i64,
@@ -161,6 +162,20 @@ fn deleted_chassis_returns_ports_only_to_a_working_gateway(
     for node in ["orphaned-a", "orphaned-b"] {
         assert!(world.owner_label(node).is_some(), "the daemons select it");
     }
+}
+
+/// Neutron gives an SR-IOV port gateways without regard to their bridge mappings.
+#[test]
+fn port_on_a_network_that_no_gateway_maps_blocks_no_drain() {
+    let (world, [a, b]) = gateways("sriov", ["sriov-a", "sriov-b"]);
+    let mappings = "other_config:ovn-bridge-mappings=physnet1\\:br-1";
+    world.central.sbctl(&["set", "chassis", &b, mappings]);
+    let network = ["lsp-set-options", "wire", "network_name=sriov1"];
+    world.central.nbctl(&network);
+    world.wait_reconciled();
+
+    world.label("sriov-a", &[(GATEWAY_LABEL, None)]);
+    wait_lowered(&world, &a);
 }
 
 #[test]

@@ -41,6 +41,7 @@ use self::recipients::Recipients;
 use self::release::Release;
 use self::transaction::{Direction, Transaction};
 use self::transfers::{Transfers, Wait};
+use super::checks::networks;
 use super::cloud::{AssessedNode, Cloud, Now};
 use super::last_gateway;
 use super::plan::{self, PlanError, Source, failed_successors};
@@ -359,7 +360,9 @@ pub fn find_return_obstacle(
     let chassis_node = &node.chassis_node;
     let failure = chassis_node.failed_return().map(String::as_str);
     let has_failed = chassis_node.lifecycle().placement.is_failing();
-    let problem = (node.health.problem().or(failure))
+    let lost_networks = networks::find_lost(cloud, node).ok_or(PlanError::NetworksPending)?;
+    let is_unfit = !node.health.works() || !lost_networks.is_empty();
+    let problem = (node.health.problem().filter(|_| is_unfit).or(failure))
         .or(has_failed.then_some("it has stopped forwarding"))
         .or(node.health.stop.map(|_| "it is being stopped"));
     if let Some(problem) = problem {

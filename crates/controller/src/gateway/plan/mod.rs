@@ -16,7 +16,7 @@ use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::lists::{MAX_QUOTE_BYTES, format_name_list, truncate_text};
 use ovn_chassis_api::{FailedSuccessor, GatewayPorts, NodePhase, ProbeFailure};
 use ovn_chassis_ovn::indexed::NotSynced;
-use ovn_chassis_ovn::northbound::GatewayView;
+use ovn_chassis_ovn::northbound::{GatewayPort, GatewayView};
 
 use self::peers::{Availability, Peer, adjust_for_stop, availability};
 use self::successors::{MoveCause, MovePlan, ReturnPlan, outranks, plan_move, plan_return};
@@ -150,7 +150,13 @@ impl<'a, C: Cloud> Source<'a, C> {
         } else {
             Arc::default()
         };
-        let network_of = |port: &_| networks.get(port, &own_networks);
+        // If none of a port's gateways maps its network, as with SR-IOV, any of them will do.
+        let network_of = |port: &GatewayPort| {
+            let others = port.others(self.id).filter_map(|c| peers.get(&c.chassis));
+            let mut mappings = others.map(|peer| &peer.networks).chain([&own_networks]);
+            let network = networks.get(port, &own_networks);
+            network.filter(|network| mappings.any(|mapped| mapped.contains(*network)))
+        };
         Ok(plan_move(&view, network_of, &bound, &peers, &cause))
     }
 
