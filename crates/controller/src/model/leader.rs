@@ -28,9 +28,9 @@ const RESYNC_SECONDS: i64 = 10;
 const MAX_ROUNDS: usize = 100;
 
 /// The world as a leader sees it.
-struct View<'a> {
-    world: &'a World,
-    started_at: i64,
+pub struct View<'a> {
+    pub world: &'a World,
+    pub started_at: i64,
 }
 
 impl View<'_> {

@@ -16,7 +16,7 @@ pub mod database;
 pub mod extension;
 pub mod histories;
 pub mod invariants;
-mod leader;
+pub(crate) mod leader;
 pub mod world;
 
 use ovn_chassis_api::{NodePhase, StopResponse};

@@ -19,8 +19,7 @@ pub struct Route {
 /// The names of the routers that take each route.
 pub type Routers = BTreeMap<Route, BTreeSet<String>>;
 
-/// Returns where OVN is going to bind the ports once `batch` is committed. Of equal priorities, it
-/// prefers the greater name (`controller/ha-chassis.c`).
+/// Returns where OVN is going to bind the ports once `batch` is committed.
 pub fn predict(cloud: &impl Cloud, hosts: &Hosts, batch: &Transaction) -> Routers {
     let changes = batch.steps.iter().flat_map(|step| &step.changes);
     let changed = BTreeMap::from_iter(changes.map(|change| (change.old.row, &change.new)));
@@ -29,17 +28,28 @@ pub fn predict(cloud: &impl Cloud, hosts: &Hosts, batch: &Transaction) -> Router
         let rows = rows
             .iter()
             .map(|row| *changed.get(&row.row).unwrap_or(&row));
-        let best = cloud.southbound(|index| {
-            let registered = rows.filter(|row| index.registered(&row.chassis).is_some());
-            registered.max_by_key(|row| (row.priority, &row.chassis))
-        });
-        Some(best.ok()??.chassis.clone())
+        choose_host(cloud, rows)
     })
 }
 
-/// Returns where the ports have gone since they were on `hosts`.
+/// Returns where the ports have gone since they were on `hosts`. The old gateway's release can undo
+/// a claim at any moment, so a port that is bound nowhere counts for the gateway that OVN chooses.
 pub fn observe(cloud: &impl Cloud, hosts: &Hosts) -> Routers {
-    group(cloud, hosts, |port, _| read_host(cloud, port))
+    group(cloud, hosts, |port, rows| {
+        read_host(cloud, port).or_else(|| choose_host(cloud, rows.iter()))
+    })
+}
+
+/// Of equal priorities, OVN prefers the greater name (`controller/ha-chassis.c`).
+fn choose_host<'a>(
+    cloud: &impl Cloud,
+    rows: impl Iterator<Item = &'a Candidate>,
+) -> Option<SystemId> {
+    let best = cloud.southbound(|index| {
+        let registered = rows.filter(|row| index.registered(&row.chassis).is_some());
+        registered.max_by_key(|row| (row.priority, &row.chassis))
+    });
+    Some(best.ok()??.chassis.clone())
 }
 
 /// Whether one of the `routers` has a gateway port on the chassis. Returns true if the Southbound
@@ -83,4 +93,41 @@ fn group(
         routers.entry(route).or_default().insert(router);
     }
     routers
+}
+
+#[cfg(test)]
+mod tests {
+    use ovn_chassis_ovn::northbound::plan_lowering;
+    use rstest::rstest;
+
+    use super::*;
+    use crate::model::database::{Databases, system_id};
+    use crate::model::leader::View;
+    use crate::model::world::World;
+
+    #[rstest]
+    #[case::claimed(Some(1))]
+    #[case::released_after_the_claim(None)]
+    fn second_copy_goes_to_the_successor(#[case] host: Option<usize>) {
+        let mut databases = Databases::new(&[&[0, 1]]);
+        let (source, destination) = (system_id(0), system_id(1));
+        let view = databases.northbound.index.view(&source, &BTreeSet::new());
+        databases.commit(&plan_lowering(&view, |_, _| Some(true), |_| true));
+        databases.bind(0, host);
+
+        let world = World {
+            databases,
+            ..World::default()
+        };
+        let cloud = View {
+            world: &world,
+            started_at: 0,
+        };
+        let hosts = [("lrp-0".to_owned(), Some(source.clone()))].into();
+        let route = Route {
+            source,
+            destination,
+        };
+        assert_eq!(Vec::from_iter(observe(&cloud, &hosts).keys()), [&route]);
+    }
 }
