@@ -80,7 +80,9 @@ async fn drain_with_client(nb: &Target, sb: &Target) -> Duration {
     let chassis = SystemId::new(seed::leaving_chassis());
 
     let start = Instant::now();
-    let active_ports = bindings.read(|index| index.ports_on(&chassis)).unwrap();
+    let active_ports = bindings
+        .read(|index| index.ports_on(&chassis).clone())
+        .unwrap();
     assert!(!active_ports.is_empty());
 
     let view = gateways
@@ -97,7 +99,9 @@ async fn drain_with_client(nb: &Target, sb: &Target) -> Duration {
     gateways
         .wait_for(TIMEOUT, |index| index.is_lowered(&chassis))
         .await;
-    bindings.read(|index| index.ports_on(&chassis)).unwrap();
+    bindings
+        .read(|index| index.ports_on(&chassis).clone())
+        .unwrap();
 
     let view = gateways
         .read(|index| index.view(&chassis, &Default::default()))

@@ -71,7 +71,7 @@ async fn chassis_uuid(client: &Client, chassis: &str) -> Option<Uuid> {
 }
 
 fn ports_on(index: &ChassisIndex, chassis: &str) -> Vec<String> {
-    Vec::from_iter(index.ports_on(&chassis.into()))
+    Vec::from_iter(index.ports_on(&chassis.into()).clone())
 }
 
 /// Returns the rows of a chassis as a set, because the server lists them in hash order.

@@ -1,5 +1,6 @@
 //! Map operations shared by the indexes.
 
+use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A multimap. Keys without values are removed.
@@ -24,4 +25,16 @@ pub fn set_entry<K: Ord, V>(entries: &mut BTreeMap<K, V>, key: K, value: V, pres
     } else {
         entries.remove(&key);
     }
+}
+
+/// Returns the values of a key.
+pub fn linked<'a, K, Q, V>(
+    links: &'a Links<K, V>,
+    from: &Q,
+) -> impl ExactSizeIterator<Item = &'a V> + Clone + use<'a, K, Q, V>
+where
+    K: Ord + Borrow<Q>,
+    Q: Ord + ?Sized,
+{
+    links.get(from).map(BTreeSet::iter).unwrap_or_default()
 }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_ovn::OvnError;
 use ovn_chassis_ovn::indexed::{Affected, Index, Indexed};
-use ovn_chassis_ovn::northbound::{self, GatewayIndex, PhysicalNetworks, Step};
+use ovn_chassis_ovn::northbound::{self, GatewayIndex, Step};
 use ovn_chassis_ovn::southbound::{self, ChassisIndex};
 use ovn_chassis_ovsdb::{
     Client, ClientError, Endpoints, ServerVerification, Settings, TlsMaterial,
@@ -19,14 +19,12 @@ use ovn_chassis_ovsdb::{
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-/// Timeout of a background query.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
-/// A background query is repeated once its result is this old.
-const QUERY_REFRESH_INTERVAL: Duration = Duration::from_secs(2);
+/// How long the Southbound database may take to answer a probe.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the result of a probe is used.
+const PROBE_LIFETIME: Duration = Duration::from_secs(2);
 /// How long a transaction waits for its result to appear in the index.
 const INDEX_UPDATE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long cached physical networks are used while they are refreshed. They rarely change.
-const NETWORKS_STALE_THRESHOLD: Duration = Duration::from_secs(60);
 /// Timeout of the queries for routers and ports that are pinned to a chassis. The result is only
 /// reported, so it must not delay a drain.
 const PINS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -63,7 +61,7 @@ pub struct DatabaseConfig {
 pub enum Change {
     Northbound(Affected),
     Southbound(Affected),
-    /// A connection was established or lost, or a background query has a new result.
+    /// A connection was established or lost, or a probe has ended.
     Connection,
 }
 
@@ -87,23 +85,18 @@ pub struct DatabaseClients {
     pub southbound: Indexed<ChassisIndex>,
     pub config: DatabaseConfig,
     tls: watch::Sender<Option<TlsMaterial>>,
-    networks: Arc<Mutex<CachedQuery<Arc<PhysicalNetworks>>>>,
-    probe: Arc<Mutex<CachedQuery<bool>>>,
+    probe: Arc<Mutex<Probe>>,
     notify: Notify,
 }
 
-/// The state of a background query for data that is not monitored.
-#[derive(Default)]
-struct CachedQuery<T> {
-    finished_at: Option<Instant>,
-    is_running: bool,
-    result: Option<T>,
-}
-
-impl<T> CachedQuery<T> {
-    fn age(&self) -> Duration {
-        self.finished_at.map_or(Duration::MAX, |at| at.elapsed())
-    }
+/// An empty transaction on the Southbound database.
+#[derive(Clone, Copy, Default)]
+enum Probe {
+    #[default]
+    NotStarted,
+    Running,
+    /// When it ended, and whether it succeeded.
+    Finished(Instant, bool),
 }
 
 /// Connects to a database and monitors it into an index.
@@ -167,7 +160,6 @@ impl DatabaseClients {
             southbound,
             config: config.clone(),
             tls,
-            networks: Arc::default(),
             probe: Arc::default(),
             notify,
         }))
@@ -179,72 +171,30 @@ impl DatabaseClients {
             .send_if_modified(|current| std::mem::replace(current, tls) != *current);
     }
 
-    /// Returns the cached result unless it is older than `max_age`, and starts `fetch` in the
-    /// background if a refresh is due.
-    fn get_or_refresh<T, F>(
-        &self,
-        query: &Arc<Mutex<CachedQuery<T>>>,
-        max_age: Duration,
-        fetch: F,
-    ) -> Option<T>
-    where
-        T: Clone + PartialEq + Send + 'static,
-        F: Future<Output = Option<T>> + Send + 'static,
-    {
-        let mut cached = query.lock();
-        let age = cached.age();
-
-        if !cached.is_running && age >= QUERY_REFRESH_INTERVAL {
-            cached.is_running = true;
-            let query = query.clone();
-            let notify = self.notify.clone();
-            tokio::spawn(async move {
-                let result = fetch.await;
-                let refreshed = CachedQuery {
-                    finished_at: Some(Instant::now()),
-                    is_running: false,
-                    result: result.clone(),
-                };
-                let previous = std::mem::replace(&mut *query.lock(), refreshed);
-                let was_usable = previous.result.is_some() && previous.age() < max_age;
-                if !was_usable || previous.result != result {
-                    notify(Change::Connection);
-                }
-            });
-        }
-
-        if age < max_age {
-            cached.result.clone()
-        } else {
-            None
-        }
-    }
-
-    /// Returns the physical network of each gateway port, or `None` until they have been fetched.
-    pub fn networks(&self) -> Option<Arc<PhysicalNetworks>> {
-        let client = self.northbound.client.clone();
-        self.get_or_refresh(&self.networks, NETWORKS_STALE_THRESHOLD, async move {
-            match northbound::fetch_networks(&client, QUERY_TIMEOUT).await {
-                Ok(networks) => Some(Arc::new(networks)),
-                Err(error) => {
-                    tracing::warn!(%error, "failed to read the physical networks");
-                    None
-                }
-            }
-        })
-    }
-
     /// Whether the Southbound database responded to a recent probe, or `None` if that is unknown.
+    /// The next probe then runs in the background.
     ///
     /// The connection state is not enough: a dead connection takes ten seconds to detect.
     pub fn is_southbound_responsive(&self) -> Option<bool> {
         if !self.southbound.is_synced() {
             return self.southbound.connection_error().map(|_| false);
         }
+        let mut probe = self.probe.lock();
+        match *probe {
+            Probe::Running => return None,
+            Probe::Finished(at, result) if at.elapsed() < PROBE_LIFETIME => return Some(result),
+            Probe::Finished(..) | Probe::NotStarted => *probe = Probe::Running,
+        }
+
         let client = self.southbound.client.clone();
-        self.get_or_refresh(&self.probe, QUERY_REFRESH_INTERVAL, async move {
-            Some(client.transact(&[], QUERY_TIMEOUT).await.is_ok())
-        })
+        let probe = self.probe.clone();
+        let notify = self.notify.clone();
+        tokio::spawn(async move {
+            let result = client.transact(&[], PROBE_TIMEOUT).await;
+            *probe.lock() = Probe::Finished(Instant::now(), result.is_ok());
+            notify(Change::Connection);
+        });
+        None
     }
 
     /// Commits priority changes that were planned for a chassis.

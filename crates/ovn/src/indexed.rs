@@ -45,9 +45,14 @@ pub trait Index: Default + Send + Sync + 'static {
         present: bool,
     ) -> Result<Affected, ValueError>;
 
-    /// Replaces the old version of a row with the new one and extends `affected`. Rows that cannot
-    /// be parsed are logged and skipped.
+    /// Applies the change of a row and extends `affected`.
     fn apply(&mut self, change: &Change, affected: &mut Affected) {
+        self.replace(change, affected);
+    }
+
+    /// Removes the old version of a row and adds the new one. Rows that cannot be parsed are logged
+    /// and skipped.
+    fn replace(&mut self, change: &Change, affected: &mut Affected) {
         for (row, present) in [(&change.old, false), (&change.new, true)] {
             let Some(row) = row else {
                 continue;

@@ -38,6 +38,7 @@ pub struct ChassisIndex {
     /// The `Chassis` row that each gateway port is bound to, by the port's Northbound name.
     ports: BTreeMap<String, Option<Uuid>>,
     ports_on: Links<Uuid, String>,
+    unbound: BTreeSet<String>,
     /// The gateway ports that are bound, but whose `up` is false.
     installing: BTreeSet<String>,
     /// The `HA_Chassis` rows with the minimum priority, by `Chassis` row.
@@ -167,6 +168,11 @@ impl ChassisIndex {
         if let Some(chassis) = chassis {
             set_link(&mut self.ports_on, chassis, port.clone(), present);
         }
+        if present && chassis.is_none() {
+            self.unbound.insert(port.clone());
+        } else {
+            self.unbound.remove(&port);
+        }
         if present && chassis.is_some() && row.optional_boolean("up")? == Some(false) {
             self.installing.insert(port.clone());
         } else {
@@ -273,12 +279,10 @@ impl ChassisIndex {
     }
 
     /// The gateway ports bound to the chassis.
-    pub fn ports_on(&self, chassis: &SystemId) -> BTreeSet<String> {
-        self.registered
-            .get(chassis)
-            .and_then(|known| self.ports_on.get(&known.uuid))
-            .cloned()
-            .unwrap_or_default()
+    pub fn ports_on(&self, chassis: &SystemId) -> &BTreeSet<String> {
+        let known = self.registered.get(chassis);
+        let ports = known.and_then(|known| self.ports_on.get(&known.uuid));
+        ports.unwrap_or(const { &BTreeSet::new() })
     }
 
     /// The chassis that a gateway port is bound to.
@@ -298,13 +302,12 @@ impl ChassisIndex {
 
     /// Whether the port has a binding without a chassis.
     pub fn is_unbound(&self, port: &str) -> bool {
-        self.ports.get(port) == Some(&None)
+        self.unbound.contains(port)
     }
 
     /// The gateway ports that have a binding without a chassis.
     pub fn unbound_ports(&self) -> impl Iterator<Item = &String> {
-        let ports = self.ports.iter();
-        ports.filter_map(|(port, chassis)| chassis.is_none().then_some(port))
+        self.unbound.iter()
     }
 
     /// The gateway ports whose chassis has claimed them, but has not installed their flows. See
@@ -460,7 +463,7 @@ mod tests {
         southbound.put("Chassis", 2, chassis("gw2", "", ""));
         southbound.put("Port_Binding", 10, binding(1));
         assert_eq!(
-            southbound.index.ports_on(&"gw1".into()),
+            *southbound.index.ports_on(&"gw1".into()),
             BTreeSet::from(["lrp0".to_owned()])
         );
 

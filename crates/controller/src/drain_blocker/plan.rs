@@ -92,7 +92,7 @@ fn have_ports_left(
     }
 
     let ports = cloud.southbound(|index| {
-        let mut ports = index.ports_on(id);
+        let mut ports = index.ports_on(id).clone();
         // The ports of a move that was undone may still be on their way back.
         if !placement.failed_successors.is_empty() {
             ports.extend(index.unbound_ports().cloned());

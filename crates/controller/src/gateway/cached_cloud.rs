@@ -7,7 +7,7 @@ use kube::ResourceExt;
 use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::{OVNChassis, OVNChassisNode};
 use ovn_chassis_ovn::indexed::NotSynced;
-use ovn_chassis_ovn::northbound::{GatewayIndex, PhysicalNetworks};
+use ovn_chassis_ovn::northbound::GatewayIndex;
 use ovn_chassis_ovn::southbound::ChassisIndex;
 use ovn_chassis_runtime::k8s::ObjectKey;
 use ovn_chassis_runtime::k8s::pods::PodView;
@@ -133,10 +133,6 @@ impl Cloud for CachedCloud<'_> {
 
     fn southbound<T>(&self, read: impl FnOnce(&ChassisIndex) -> T) -> Result<T, NotSynced> {
         self.databases()?.southbound.try_read(read)
-    }
-
-    fn networks(&self) -> Option<Arc<PhysicalNetworks>> {
-        self.databases.as_ref()?.networks()
     }
 
     fn display_name(&self, id: &SystemId) -> String {

@@ -8,7 +8,7 @@ use k8s_openapi::jiff::Timestamp;
 use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::{OVNChassis, OVNChassisNode, Role};
 use ovn_chassis_ovn::indexed::NotSynced;
-use ovn_chassis_ovn::northbound::{GatewayIndex, PhysicalNetworks};
+use ovn_chassis_ovn::northbound::GatewayIndex;
 use ovn_chassis_ovn::southbound::ChassisIndex;
 
 use crate::health::Assessment;
@@ -61,9 +61,6 @@ pub trait Cloud {
     fn northbound<T>(&self, read: impl FnOnce(&GatewayIndex) -> T) -> Result<T, NotSynced>;
 
     fn southbound<T>(&self, read: impl FnOnce(&ChassisIndex) -> T) -> Result<T, NotSynced>;
-
-    /// The physical network of each gateway port. `None` while they are being fetched.
-    fn networks(&self) -> Option<Arc<PhysicalNetworks>>;
 
     /// The node name of a chassis, or its system-id if the controller does not manage it.
     fn display_name(&self, id: &SystemId) -> String;

@@ -82,12 +82,11 @@ fn find_ports(
         if !health.forwards.is_no() && lost.is_empty() && unmapped.is_empty() {
             continue;
         }
-        let bound = cloud.southbound(|index| index.ports_on(id))?;
+        let bound = cloud.southbound(|index| index.ports_on(id).clone())?;
         let view = cloud.northbound(|index| index.view(id, &bound))?;
-        let networks = cloud.networks().unwrap_or_default();
 
         for port in view.ports.iter().filter(|port| bound.contains(&port.name)) {
-            let network = networks.get(port, &lost);
+            let network = port.network(&lost);
             if health.forwards.is_no()
                 || is_cut_off(network, &lost)
                 || unmapped.contains(&port.name)

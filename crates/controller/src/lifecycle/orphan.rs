@@ -6,6 +6,7 @@ use std::time::Instant;
 use kube::ResourceExt;
 use kube::runtime::controller::Action;
 use ovn_chassis_api::{OVNChassis, OVNChassisNode};
+use ovn_chassis_ovn::indexed::NotSynced;
 use ovn_chassis_runtime::k8s::events::{reference, warning};
 use ovn_chassis_runtime::k8s::{Result, call};
 use ovn_chassis_runtime::ops::format_error_chain;
@@ -19,7 +20,6 @@ use crate::context::Context;
 use crate::gateway::cached_cloud::CachedCloud;
 use crate::gateway::cloud::Cloud;
 use crate::gateway::moves::find_return_obstacle;
-use crate::gateway::plan::PlanError;
 use crate::identity::holders;
 
 /// Returns the OVNChassis of a node. One that was recreated under the same name does not count.
@@ -114,7 +114,7 @@ async fn restore_priority(
 fn find_obstacle(
     ctx: &Context,
     chassis_node: &OVNChassisNode,
-) -> std::result::Result<Option<String>, PlanError> {
+) -> std::result::Result<Option<String>, NotSynced> {
     let Some(id) = holders::owned_system_id(ctx, chassis_node) else {
         return Ok(None);
     };

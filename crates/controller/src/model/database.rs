@@ -2,6 +2,7 @@
 
 use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_ovn::indexed::fixtures::Database;
+use ovn_chassis_ovn::northbound::fixtures::switch_port;
 use ovn_chassis_ovn::northbound::priority::MIN_PRIORITY;
 use ovn_chassis_ovn::northbound::{Candidate, GatewayIndex, Step};
 use ovn_chassis_ovn::southbound::ChassisIndex;
@@ -112,7 +113,25 @@ impl Databases {
             databases.index_rows(number);
             databases.bind(number, Some(gateways[0]));
         }
+        databases.connect_to_network();
         databases
+    }
+
+    /// Connects all ports to a VLAN of [`NETWORK`].
+    fn connect_to_network(&mut self) {
+        const SWITCH: u128 = 200_000;
+        let localnet = switch_port("provnet", "localnet", ("network_name", NETWORK));
+        let routers = self.ports.iter();
+        let routers = routers.map(|port| switch_port("", "router", ("router-port", &port.name)));
+
+        let mut ports = Vec::new();
+        for (row, number) in routers.chain([localnet.with("tag", 7)]).zip(SWITCH + 1..) {
+            ports.push(Uuid::from_u128(number));
+            self.northbound
+                .put("Logical_Switch_Port", number, Some(row));
+        }
+        let switch = Row::new().with("ports", Datum::set(ports));
+        self.northbound.put("Logical_Switch", SWITCH, Some(switch));
     }
 
     /// Makes a port the second gateway port of the router of port `other`.

@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::{Lifecycle, NodePhase};
 use ovn_chassis_ovn::indexed::NotSynced;
-use ovn_chassis_ovn::northbound::{GatewayIndex, Localnet, PhysicalNetworks};
+use ovn_chassis_ovn::northbound::GatewayIndex;
 use ovn_chassis_ovn::southbound::ChassisIndex;
 use serde_json::{from_value, json};
 
-use super::database::{GATEWAYS, NETWORK, system_id};
+use super::database::{GATEWAYS, system_id};
 use super::extension::{ChassisPass, Extension};
 use super::invariants::Monitor;
 use super::world::{NODES, World};
@@ -86,20 +86,6 @@ impl Cloud for View<'_> {
 
     fn southbound<T>(&self, read: impl FnOnce(&ChassisIndex) -> T) -> Result<T, NotSynced> {
         Ok(read(&self.world.databases.southbound.index))
-    }
-
-    fn networks(&self) -> Option<Arc<PhysicalNetworks>> {
-        let ports = self.world.databases.ports.iter();
-        let localnet = Arc::new(Localnet {
-            name: "provnet".to_owned(),
-            network: NETWORK.to_owned(),
-            vlan: Some(7),
-        });
-        let routed = ports.map(|port| (port.name.clone(), vec![localnet.clone()]));
-        Some(Arc::new(PhysicalNetworks {
-            routed: routed.collect(),
-            ..PhysicalNetworks::default()
-        }))
     }
 
     fn display_name(&self, id: &SystemId) -> String {

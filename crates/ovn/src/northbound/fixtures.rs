@@ -3,10 +3,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ovn_chassis_ovsdb::Uuid;
+use ovn_chassis_ovsdb::{Datum, Row, Uuid};
 
 use super::view::Markers;
 use super::{Candidate, GatewayPort, GatewayView, Step};
+
+/// A `Logical_Switch_Port` row with one option.
+pub fn switch_port(name: &str, port_type: &str, option: (&str, &str)) -> Row {
+    Row::new()
+        .with("name", name)
+        .with("type", port_type)
+        .with("options", Datum::map([option]))
+        .with("tag", Datum::empty())
+        .with("ha_chassis_group", Datum::empty())
+}
 
 fn parse_port(number: usize, spec: &str) -> GatewayPort {
     let mut candidates = Vec::new();

@@ -5,10 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ovn_chassis_api::ids::SystemId;
-use ovn_chassis_api::links::{Links, set_entry, set_link};
-use ovn_chassis_ovsdb::{Condition, Datum, MonitorRequest, Row, Uuid, ValueError};
+use ovn_chassis_api::links::{Links, linked, set_entry, set_link};
+use ovn_chassis_ovsdb::{Change, Condition, Datum, MonitorRequest, Row, Uuid, ValueError};
 
 use super::priority::MIN_PRIORITY;
+use super::topology::{DATAPATH_TABLES, Topology};
 use super::view::{CANDIDATE_TABLES, Candidate, GatewayPort, GatewayView, Markers};
 use crate::indexed::{Affected, Index};
 
@@ -24,23 +25,21 @@ struct Parent {
     children: Vec<Uuid>,
 }
 
-fn linked<'a, K: Ord>(
-    links: &'a Links<K, Uuid>,
-    from: &K,
-) -> impl Iterator<Item = Uuid> + use<'a, K> {
-    links.get(from).into_iter().flatten().copied()
-}
-
 /// Maps chassis to their gateway rows, and those rows to groups and ports.
 #[derive(Debug, Default)]
 pub struct GatewayIndex {
     rows: BTreeMap<Uuid, Candidate>,
     rows_by_chassis: Links<SystemId, Uuid>,
+    /// The rows that record an original priority.
+    lowered: Links<SystemId, Uuid>,
     raised_for: Links<SystemId, Uuid>,
+    /// The number of ports and groups that list both chassis.
+    peers: BTreeMap<SystemId, BTreeMap<SystemId, isize>>,
     parents: BTreeMap<Uuid, Parent>,
     /// Maps a candidate row or group to the ports and groups that reference it.
     referenced_by: Links<Uuid, Uuid>,
     ports_by_name: Links<String, Uuid>,
+    topology: Topology,
 }
 
 /// Monitors `columns` of the rows in which at least one of `non_empty` is set.
@@ -57,13 +56,20 @@ fn where_any_set(columns: &[&str], non_empty: &[&str]) -> MonitorRequest {
 impl Index for GatewayIndex {
     const DATABASE: &str = "Northbound";
 
-    /// All candidates and groups, but only the ports that have gateway chassis.
+    /// Of the ports, only those that have gateway chassis, or connect a switch to a router or to a
+    /// physical network.
     fn tables() -> BTreeMap<String, MonitorRequest> {
         let candidates = MonitorRequest::columns(&["chassis_name", "priority", "external_ids"]);
         let both = ["gateway_chassis", "ha_chassis_group"];
         let router_port = ["name", "peer", "gateway_chassis", "ha_chassis_group"];
+        let switch_port = ["name", "type", "options", "tag", "ha_chassis_group"];
+        let mut switch_ports = where_any_set(&switch_port, &["ha_chassis_group"]);
+        let connections = ["localnet", "router"].map(|kind| Condition::equals("type", kind));
+        switch_ports.any_of.extend(connections);
+        let datapaths = MonitorRequest::columns(&["ports"]);
 
         BTreeMap::from([
+            ("Logical_Switch".to_owned(), datapaths),
             ("Gateway_Chassis".to_owned(), candidates.clone()),
             ("HA_Chassis".to_owned(), candidates),
             (
@@ -74,14 +80,18 @@ impl Index for GatewayIndex {
                 "Logical_Router_Port".to_owned(),
                 where_any_set(&router_port, &both),
             ),
-            (
-                "Logical_Switch_Port".to_owned(),
-                where_any_set(&["name", "ha_chassis_group"], &["ha_chassis_group"]),
-            ),
+            ("Logical_Switch_Port".to_owned(), switch_ports),
         ])
     }
 
-    /// A change affects the chassis that the row names and the other candidates of the same ports.
+    fn apply(&mut self, change: &Change, affected: &mut Affected) {
+        if DATAPATH_TABLES.contains(&&*change.table) {
+            self.topology.update_datapath(change);
+        } else {
+            self.replace(change, affected);
+        }
+    }
+
     fn set(
         &mut self,
         table: &str,
@@ -89,33 +99,19 @@ impl Index for GatewayIndex {
         row: &Row,
         present: bool,
     ) -> Result<Affected, ValueError> {
-        // A removed row's relations must be collected while it is still indexed.
-        let before_removal = (!present).then(|| self.related_chassis(uuid));
-
-        if CANDIDATE_TABLES.contains(&table) {
-            let row = parse_candidate(table, uuid, row)?;
-            set_link(
-                &mut self.rows_by_chassis,
-                row.chassis.clone(),
-                uuid,
-                present,
-            );
-            if let Some(other) = raised_for(&row) {
-                set_link(&mut self.raised_for, other, uuid, present);
+        let port_type = (table == "Logical_Switch_Port").then(|| row.text("type"));
+        let chassis = match port_type.transpose()? {
+            Some("localnet") => {
+                self.topology.set_localnet(uuid, row, present)?;
+                self.chassis_with_rows()
             }
-            set_entry(&mut self.rows, uuid, row, present);
-        } else {
-            let parent = parse_parent(table, row)?;
-            for child in &parent.children {
-                set_link(&mut self.referenced_by, *child, uuid, present);
-            }
-            if let Some(name) = &parent.port {
-                set_link(&mut self.ports_by_name, name.clone(), uuid, present);
-            }
-            set_entry(&mut self.parents, uuid, parent, present);
-        }
-
-        let chassis = before_removal.unwrap_or_else(|| self.related_chassis(uuid));
+            Some("router") => match self.topology.set_attachment(uuid, row, present)? {
+                Some(port) if self.has_port(port) => self.candidates_of(port),
+                // Each gateway of a router carries the traffic of its VLAN tenant networks.
+                _ => self.chassis_with_rows(),
+            },
+            _ => self.set_gateway_row(table, uuid, row, present)?,
+        };
         Ok(Affected {
             chassis,
             ..Affected::default()
@@ -124,6 +120,72 @@ impl Index for GatewayIndex {
 }
 
 impl GatewayIndex {
+    /// Returns the chassis that the row names and the other candidates of the same ports.
+    fn set_gateway_row(
+        &mut self,
+        table: &str,
+        uuid: Uuid,
+        row: &Row,
+        present: bool,
+    ) -> Result<BTreeSet<SystemId>, ValueError> {
+        // A removed row's relations must be collected while it is still indexed.
+        let before_removal = (!present).then(|| self.related_chassis(uuid));
+
+        if CANDIDATE_TABLES.contains(&table) {
+            self.set_candidate(parse_candidate(table, uuid, row)?, present);
+        } else {
+            self.set_parent(uuid, parse_parent(table, row)?, present);
+        }
+        Ok(before_removal.unwrap_or_else(|| self.related_chassis(uuid)))
+    }
+
+    fn set_candidate(&mut self, row: Candidate, present: bool) {
+        let uuid = row.row;
+        let lists = Vec::from_iter(linked(&self.referenced_by, &uuid).copied());
+        self.count_peers(&lists, -1);
+
+        let chassis = &row.chassis;
+        set_link(&mut self.rows_by_chassis, chassis.clone(), uuid, present);
+        if row.markers.original.is_some() {
+            set_link(&mut self.lowered, chassis.clone(), uuid, present);
+        }
+        if let Some(other) = raised_for(&row) {
+            set_link(&mut self.raised_for, other, uuid, present);
+        }
+        set_entry(&mut self.rows, uuid, row, present);
+        self.count_peers(&lists, 1);
+    }
+
+    fn set_parent(&mut self, uuid: Uuid, parent: Parent, present: bool) {
+        self.count_peers(&[uuid], -1);
+        for child in &parent.children {
+            set_link(&mut self.referenced_by, *child, uuid, present);
+        }
+        if let Some(name) = &parent.port {
+            set_link(&mut self.ports_by_name, name.clone(), uuid, present);
+        }
+        set_entry(&mut self.parents, uuid, parent, present);
+        self.count_peers(&[uuid], 1);
+    }
+
+    /// Adds `amount` to the count of each pair of chassis in these ports or groups.
+    fn count_peers(&mut self, lists: &[Uuid], amount: isize) {
+        for list in lists.iter().filter_map(|list| self.parents.get(list)) {
+            let rows = list.children.iter().filter_map(|row| self.rows.get(row));
+            let members = BTreeSet::from_iter(rows.map(|row| &row.chassis));
+            for &chassis in &members {
+                let peers = self.peers.entry(chassis.clone()).or_default();
+                for &peer in members.iter().filter(|peer| **peer != chassis) {
+                    let count = peers.get(peer).unwrap_or(&0) + amount;
+                    set_entry(peers, peer.clone(), count, count > 0);
+                }
+                if peers.is_empty() {
+                    self.peers.remove(chassis);
+                }
+            }
+        }
+    }
+
     /// The chassis of a candidate row and its siblings, or the candidates of a port or group.
     fn related_chassis(&self, uuid: Uuid) -> BTreeSet<SystemId> {
         let mut found = BTreeSet::new();
@@ -132,44 +194,46 @@ impl GatewayIndex {
             found.extend(raised_for(row));
         }
 
-        let parents = linked(&self.referenced_by, &uuid).chain([uuid]);
-        found.extend(
-            parents
-                .flat_map(|parent| self.candidates(parent))
-                .map(|c| c.chassis),
-        );
+        let parents = linked(&self.referenced_by, &uuid).chain([&uuid]);
+        let rows = parents.flat_map(|parent| self.candidates(*parent));
+        found.extend(rows.map(|row| row.chassis.clone()));
         found
+    }
+
+    /// The ports and groups that refer to a row, and the ports that use those groups.
+    fn users_of(&self, row: &Uuid) -> impl Iterator<Item = &Uuid> + use<'_> {
+        let parents = linked(&self.referenced_by, row);
+        parents.flat_map(|parent| linked(&self.referenced_by, parent).chain([parent]))
     }
 
     /// The candidates of a port or group, including those of the port's group.
     ///
     /// A port with a peer and a single chassis has none, because it is not meant to move. Neutron's
     /// BGP plugin connects each chassis to its main router in this way.
-    fn candidates(&self, parent: Uuid) -> Vec<Candidate> {
-        let Some(parent) = self.parents.get(&parent) else {
-            return Vec::new();
-        };
+    fn candidates(&self, parent: Uuid) -> impl Iterator<Item = &Candidate> {
+        let parent = self.parents.get(&parent);
+        let children = parent.into_iter().flat_map(|parent| &parent.children);
+        let groups = children.clone().filter_map(|child| self.parents.get(child));
+        let rows = children.chain(groups.flat_map(|group| &group.children));
+        let rows = rows.filter_map(|row| self.rows.get(row));
 
-        let group_members = parent
-            .children
-            .iter()
-            .filter_map(|child| self.parents.get(child))
-            .flat_map(|group| &group.children);
-        let rows = parent
-            .children
-            .iter()
-            .chain(group_members)
-            .filter_map(|row| self.rows.get(row));
-        let is_tied = parent.has_peer && rows.clone().count() == 1;
-        rows.filter(|_| !is_tied).cloned().collect()
+        let is_tied = parent.is_some_and(|port| port.has_peer) && rows.clone().count() == 1;
+        rows.filter(move |_| !is_tied)
+    }
+
+    /// The candidates of the named gateway port.
+    fn rows_of(&self, port: &str) -> impl Iterator<Item = &Candidate> {
+        linked(&self.ports_by_name, port).flat_map(|port| self.candidates(*port))
+    }
+
+    pub fn topology(&self) -> &Topology {
+        &self.topology
     }
 
     /// Whether the chassis is a candidate for any port.
     pub fn is_candidate(&self, chassis: &SystemId) -> bool {
-        let parents = |child| linked(&self.referenced_by, &child);
-        let direct = linked(&self.rows_by_chassis, chassis).flat_map(parents);
-        let all = direct.flat_map(|parent| parents(parent).chain([parent]));
-        let mut ports = all.filter_map(|uuid| self.port(uuid));
+        let users = linked(&self.rows_by_chassis, chassis).flat_map(|row| self.users_of(row));
+        let mut ports = users.filter_map(|uuid| self.port(*uuid));
         ports.any(|port| !port.candidates.is_empty())
     }
 
@@ -178,36 +242,31 @@ impl GatewayIndex {
         self.ports_by_name.contains_key(port)
     }
 
+    /// The named gateway port.
+    pub fn find_port(&self, name: &str) -> Option<GatewayPort> {
+        linked(&self.ports_by_name, name).find_map(|uuid| self.port(*uuid))
+    }
+
     /// The candidate chassis of the named gateway port.
     pub fn candidates_of(&self, port: &str) -> BTreeSet<SystemId> {
-        let ports = linked(&self.ports_by_name, &port.to_owned());
-        ports
-            .flat_map(|port| self.candidates(port))
-            .map(|candidate| candidate.chassis)
-            .collect()
+        self.rows_of(port).map(|row| row.chassis.clone()).collect()
     }
 
     /// The rows among which OVN chooses the host of the named gateway port.
     pub fn effective_rows(&self, port: &str) -> Vec<Candidate> {
-        let port = linked(&self.ports_by_name, &port.to_owned()).find_map(|uuid| self.port(uuid));
-        port.iter()
-            .flat_map(GatewayPort::effective)
-            .cloned()
-            .collect()
+        let port = self.find_port(port);
+        let rows = port.iter().flat_map(GatewayPort::effective);
+        rows.cloned().collect()
     }
 
     /// Whether every candidate of the named gateway port has the minimum priority.
     pub fn are_all_lowest(&self, port: &str) -> bool {
-        linked(&self.ports_by_name, &port.to_owned())
-            .flat_map(|port| self.candidates(port))
-            .all(|candidate| candidate.priority == MIN_PRIORITY)
+        self.rows_of(port).all(|row| row.priority == MIN_PRIORITY)
     }
 
     /// A row that makes the chassis a candidate for the named gateway port.
-    pub fn row_of(&self, port: &str, chassis: &SystemId) -> Option<Candidate> {
-        linked(&self.ports_by_name, &port.to_owned())
-            .flat_map(|port| self.candidates(port))
-            .find(|candidate| candidate.chassis == *chassis)
+    pub fn row_of(&self, port: &str, chassis: &SystemId) -> Option<&Candidate> {
+        self.rows_of(port).find(|row| row.chassis == *chassis)
     }
 
     /// All chassis that are a candidate for some port.
@@ -217,10 +276,8 @@ impl GatewayIndex {
 
     /// The other chassis that are candidates for the same ports as `chassis`.
     pub fn peers_of(&self, chassis: &SystemId) -> BTreeSet<SystemId> {
-        let rows = linked(&self.rows_by_chassis, chassis);
-        let mut peers: BTreeSet<_> = rows.flat_map(|row| self.related_chassis(row)).collect();
-        peers.remove(chassis);
-        peers
+        let peers = self.peers.get(chassis).into_iter();
+        peers.flat_map(BTreeMap::keys).cloned().collect()
     }
 
     /// Whether the row still exists as it was observed.
@@ -230,13 +287,12 @@ impl GatewayIndex {
 
     /// The number of rows that name the chassis or were raised on its behalf.
     pub fn count(&self, chassis: &SystemId) -> usize {
-        linked(&self.rows_by_chassis, chassis).count() + linked(&self.raised_for, chassis).count()
+        linked(&self.rows_by_chassis, chassis).len() + linked(&self.raised_for, chassis).len()
     }
 
     /// Whether the chassis' priority was lowered and has not been restored.
     pub fn is_lowered(&self, chassis: &SystemId) -> bool {
-        let mut own = self.linked_rows(&self.rows_by_chassis, chassis);
-        self.raised_for.contains_key(chassis) || own.any(|row| row.markers.original.is_some())
+        self.lowered.contains_key(chassis) || self.raised_for.contains_key(chassis)
     }
 
     /// Takes a snapshot of the ports that list the chassis as a candidate, plus `extra_ports`.
@@ -247,14 +303,11 @@ impl GatewayIndex {
             .collect();
 
         let mut references = Vec::new();
-        let mut parents = BTreeSet::new();
+        let mut parents = BTreeSet::<Uuid>::new();
         for candidate in &own {
-            for parent in linked(&self.referenced_by, &candidate.row) {
-                references.push((parent, candidate.clone()));
-                parents.insert(parent);
-                // If the parent is a group, add the ports that use it.
-                parents.extend(linked(&self.referenced_by, &parent));
-            }
+            let lists = linked(&self.referenced_by, &candidate.row);
+            references.extend(lists.map(|list| (*list, candidate.clone())));
+            parents.extend(self.users_of(&candidate.row));
         }
         for name in extra_ports {
             parents.extend(linked(&self.ports_by_name, name));
@@ -277,12 +330,12 @@ impl GatewayIndex {
         }
     }
 
-    fn linked_rows(
-        &self,
-        links: &Links<SystemId, Uuid>,
+    fn linked_rows<'a>(
+        &'a self,
+        links: &'a Links<SystemId, Uuid>,
         chassis: &SystemId,
-    ) -> impl Iterator<Item = &Candidate> {
-        linked(links, chassis).filter_map(|uuid| self.rows.get(&uuid))
+    ) -> impl Iterator<Item = &'a Candidate> {
+        linked(links, chassis).filter_map(|uuid| self.rows.get(uuid))
     }
 
     fn is_router_port(&self, uuid: Uuid) -> bool {
@@ -293,7 +346,14 @@ impl GatewayIndex {
     /// Returns `None` if `uuid` is a group or unknown.
     fn port(&self, uuid: Uuid) -> Option<GatewayPort> {
         let name = self.parents.get(&uuid)?.port.clone()?;
-        Some(GatewayPort::new(uuid, name, self.candidates(uuid)))
+        let segments = match self.is_router_port(uuid) {
+            true => self.topology.routed(&name).cloned().collect(),
+            false => self.topology.switched(uuid).cloned().collect(),
+        };
+        Some(GatewayPort {
+            segments,
+            ..GatewayPort::new(uuid, name, self.candidates(uuid).cloned().collect())
+        })
     }
 }
 
@@ -339,158 +399,4 @@ fn parse_parent(table: &str, row: &Row) -> Result<Parent, ValueError> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::indexed::fixtures::Database;
-    use crate::northbound::plan_lowering;
-    use crate::northbound::priority::{ORIGINAL_PRIORITY_KEY, RAISED_FOR_KEY, RAISED_KEY};
-
-    fn candidate(chassis: &str, priority: i64, markers: &[(&str, &str)]) -> Option<Row> {
-        let markers = Datum::map(markers.iter().copied());
-        Some(
-            Row::new()
-                .with("chassis_name", chassis)
-                .with("priority", priority)
-                .with("external_ids", markers),
-        )
-    }
-
-    fn uuid_set(numbers: &[u128]) -> Datum {
-        Datum::set(numbers.iter().copied().map(Uuid::from_u128))
-    }
-
-    fn port(name: &str, rows: &[u128], group: &[u128]) -> Option<Row> {
-        Some(
-            Row::new()
-                .with("name", name)
-                .with("peer", Datum::empty())
-                .with("gateway_chassis", uuid_set(rows))
-                .with("ha_chassis_group", uuid_set(group)),
-        )
-    }
-
-    /// Port `own` lists gw1 and gw2 directly; port `grouped` uses a group of gw1 and gw3.
-    fn seeded() -> Database<GatewayIndex> {
-        let mut northbound = Database::default();
-        northbound.put("Gateway_Chassis", 1, candidate("gw1", 5, &[]));
-        northbound.put("Gateway_Chassis", 2, candidate("gw2", 9, &[]));
-        northbound.put("HA_Chassis", 3, candidate("gw1", 7, &[]));
-        northbound.put("HA_Chassis", 4, candidate("gw3", 8, &[]));
-        let members = Datum::set([3, 4].map(Uuid::from_u128));
-        northbound.put(
-            "HA_Chassis_Group",
-            20,
-            Some(Row::new().with("ha_chassis", members)),
-        );
-        northbound.put("Logical_Router_Port", 10, port("own", &[1, 2], &[]));
-        northbound.put("Logical_Router_Port", 11, port("grouped", &[], &[20]));
-        northbound
-    }
-
-    #[test]
-    fn view_includes_extra_ports() {
-        for (chassis, named, ports) in [
-            ("gw1", None, ["grouped", "own"].as_slice()),
-            ("gw3", Some("own"), &["grouped", "own"]),
-            ("gw3", None, &["grouped"]),
-        ] {
-            let view = seeded().index.view(
-                &chassis.into(),
-                &named.into_iter().map(str::to_owned).collect(),
-            );
-            assert_eq!(
-                view.ports
-                    .iter()
-                    .map(|port| port.name.as_str())
-                    .collect::<Vec<_>>(),
-                ports
-            );
-            assert!(view.ports.iter().all(|port| port.candidates.len() == 2));
-        }
-    }
-
-    #[test]
-    fn routers_move_before_external_ports() {
-        let mut northbound = seeded();
-        northbound.put("Logical_Router_Port", 11, None);
-        northbound.put("Logical_Switch_Port", 12, port("external", &[], &[20]));
-
-        let view = northbound.index.view(&"gw1".into(), &BTreeSet::new());
-        let steps = plan_lowering(&view, |_, _| Some(true), |_| true);
-        let ports = Vec::from_iter(steps.iter().flat_map(|step| &step.ports));
-        assert_eq!(ports, ["own", "external"]);
-    }
-
-    #[test]
-    fn change_affects_only_siblings() {
-        let mut northbound = seeded();
-        for (table, number, row, affected) in [
-            (
-                "Gateway_Chassis",
-                2,
-                candidate("gw2", 1, &[]),
-                ["gw1", "gw2"],
-            ),
-            ("HA_Chassis", 4, None, ["gw1", "gw3"]),
-            (
-                "Logical_Router_Port",
-                10,
-                port("own", &[2], &[]),
-                ["gw1", "gw2"],
-            ),
-        ] {
-            assert_eq!(
-                northbound.put(table, number, row).chassis,
-                affected.map(SystemId::from).into()
-            );
-        }
-        assert_eq!(
-            northbound.index.candidates_of("own"),
-            BTreeSet::from(["gw2".into()])
-        );
-    }
-
-    #[test]
-    fn markers_track_lowered_priority() {
-        let mut northbound = seeded();
-        let gw2 = SystemId::from("gw2");
-        northbound.put(
-            "Gateway_Chassis",
-            2,
-            candidate("gw2", 0, &[(ORIGINAL_PRIORITY_KEY, "9")]),
-        );
-        assert!(northbound.index.is_lowered(&gw2) && !northbound.index.is_lowered(&"gw1".into()));
-
-        northbound.put("Gateway_Chassis", 2, None);
-        northbound.put(
-            "Gateway_Chassis",
-            1,
-            candidate("gw1", 5, &[(RAISED_FOR_KEY, "gw2"), (RAISED_KEY, "1 to 5")]),
-        );
-        assert!(northbound.index.is_lowered(&gw2) && northbound.index.count(&gw2) == 1);
-
-        northbound.put("Gateway_Chassis", 1, candidate("gw1", 5, &[]));
-        assert!(!northbound.index.is_lowered(&gw2) && northbound.index.count(&gw2) == 0);
-    }
-
-    #[test]
-    fn deletion_leaves_no_links() {
-        let mut northbound = seeded();
-        for (table, number) in [
-            ("Logical_Router_Port", 10),
-            ("Logical_Router_Port", 11),
-            ("HA_Chassis_Group", 20),
-            ("Gateway_Chassis", 1),
-            ("Gateway_Chassis", 2),
-            ("HA_Chassis", 3),
-            ("HA_Chassis", 4),
-        ] {
-            northbound.put(table, number, None);
-        }
-
-        let index = northbound.index;
-        assert!(index.referenced_by.is_empty());
-        assert!(index.rows_by_chassis.is_empty());
-        assert!(index.ports_by_name.is_empty());
-    }
-}
+mod tests;

@@ -3,13 +3,15 @@
 #[cfg(any(test, feature = "fixtures"))]
 pub mod fixtures;
 pub mod index;
+mod pins;
 pub mod priority;
-mod queries;
+mod topology;
 pub mod view;
 
 pub use index::GatewayIndex;
+pub use pins::fetch_pins;
 pub use priority::{Step, commit_steps, plan_lowering, plan_restoration};
-pub use queries::{Localnet, PhysicalNetworks, fetch_networks, fetch_pins};
+pub use topology::{Localnet, Topology};
 pub use view::{Candidate, GatewayPort, GatewayView};
 
 use std::time::Duration;

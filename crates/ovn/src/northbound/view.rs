@@ -5,9 +5,12 @@
 //! Any number of ports can share a group.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_ovsdb::{Condition, Operation, Row, Uuid};
+
+use super::topology::Localnet;
 
 /// The tables that assign gateway chassis to ports.
 pub(super) const CANDIDATE_TABLES: [&str; 2] = ["Gateway_Chassis", "HA_Chassis"];
@@ -63,6 +66,8 @@ pub struct GatewayPort {
     pub name: String,
     /// Highest priority first.
     pub candidates: Vec<Candidate>,
+    /// The `localnet` ports of the switch that it belongs or connects to.
+    pub segments: Vec<Arc<Localnet>>,
 }
 
 impl GatewayPort {
@@ -78,7 +83,17 @@ impl GatewayPort {
             uuid,
             name,
             candidates,
+            segments: Vec::new(),
         }
+    }
+
+    /// Its physical network, if it has any. A chassis without a bridge mapping for that network
+    /// cannot host it. Of several segments, this returns the one that is among the `local` networks
+    /// of a chassis, which maps at most one (ovn-architecture(7)).
+    pub fn network(&self, local: &BTreeSet<String>) -> Option<&String> {
+        let mut networks = self.segments.iter().map(|segment| &segment.network);
+        let mapped = networks.clone().find(|network| local.contains(*network));
+        mapped.or(networks.next())
     }
 
     /// The candidates other than `chassis`, highest priority first.

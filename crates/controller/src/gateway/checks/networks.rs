@@ -2,11 +2,10 @@
 //! Pure.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::lists::format_name_list;
-use ovn_chassis_ovn::northbound::{GatewayIndex, GatewayPort, PhysicalNetworks};
+use ovn_chassis_ovn::northbound::{GatewayIndex, GatewayPort};
 
 use crate::gateway::cloud::{AssessedNode, Cloud};
 
@@ -20,14 +19,11 @@ pub fn find_lost(cloud: &impl Cloud, node: &AssessedNode) -> Option<BTreeSet<Str
         return Some(BTreeSet::new());
     }
 
-    // Looking up the networks of the ports takes a database query. It is skipped if all networks of
-    // the node have failed.
+    // A gateway without any working network must not get the next router either.
     if read_mapped(cloud, &id).is_some_and(|mapped| mapped.is_subset(failed)) {
         return Some(failed.clone());
     }
-    let networks = cloud.networks()?;
-    let lost = cloud.northbound(|index| select_used(index, &networks, &id, node));
-    lost.ok()
+    cloud.northbound(|index| select_used(index, &id, node)).ok()
 }
 
 /// Like [`find_lost`], for a node that is about to get ports. If the networks of its ports cannot
@@ -36,22 +32,18 @@ pub fn find_possibly_lost(cloud: &impl Cloud, node: &AssessedNode) -> BTreeSet<S
     find_lost(cloud, node).unwrap_or_else(|| node.health.failed_networks.clone())
 }
 
-fn select_used(
-    index: &GatewayIndex,
-    networks: &PhysicalNetworks,
-    id: &SystemId,
-    node: &AssessedNode,
-) -> BTreeSet<String> {
+fn select_used(index: &GatewayIndex, id: &SystemId, node: &AssessedNode) -> BTreeSet<String> {
     let failed = &node.health.failed_networks;
     let ports = index.view(id, &BTreeSet::new()).ports;
-    let external = ports.iter().filter_map(|port| networks.get(port, failed));
+    let external = ports.iter().filter_map(|port| port.network(failed));
 
-    // A gateway also carries the traffic of the VLAN tenant networks behind its routers. The router
-    // of a port is not monitored, but OVN connects these networks on each of its gateways.
-    let router_ports = networks.routed.iter();
-    let internal = router_ports
-        .filter(|(port, _)| !index.has_port(port))
-        .flat_map(|(_, segments)| segments)
+    // A gateway also carries the traffic of the VLAN tenant networks behind its routers. OVN connects
+    // these networks on each of their gateways.
+    let topology = index.topology();
+    let internal = topology
+        .router_ports()
+        .filter(|port| !index.has_port(port))
+        .flat_map(|port| topology.routed(port))
         .map(|segment| &segment.network)
         .filter(|name| node.chassis_node.used_networks().contains(name));
 
@@ -68,30 +60,9 @@ pub fn read_mapped(cloud: &impl Cloud, id: &SystemId) -> Option<BTreeSet<String>
     networks.ok()?
 }
 
-/// Returns the networks of the ports if they decide where a port of this chassis may go, or `None`
-/// while they are being fetched. That takes a query, which gateways with the same mappings skip.
-pub fn read_if_mappings_differ(cloud: &impl Cloud, id: &SystemId) -> Option<Arc<PhysicalNetworks>> {
-    match has_other_mappings(cloud, id) {
-        true => cloud.networks(),
-        false => Some(Arc::default()),
-    }
-}
-
-fn has_other_mappings(cloud: &impl Cloud, id: &SystemId) -> bool {
-    let own = read_mapped(cloud, id).unwrap_or_default();
-    let peers = cloud.northbound(|index| index.peers_of(id));
-    let peers = peers.unwrap_or_default();
-    let mut mappings = peers.iter().filter_map(|peer| read_mapped(cloud, peer));
-    mappings.any(|mapped| mapped != own)
-}
-
 /// Returns the network of a port if a chassis with these mappings lacks it.
-pub fn find_missing<'a>(
-    networks: &'a PhysicalNetworks,
-    port: &GatewayPort,
-    mapped: &BTreeSet<String>,
-) -> Option<&'a String> {
-    let network = networks.get(port, mapped);
+pub fn find_missing<'a>(port: &'a GatewayPort, mapped: &BTreeSet<String>) -> Option<&'a String> {
+    let network = port.network(mapped);
     network.filter(|network| !mapped.contains(*network))
 }
 
@@ -115,28 +86,34 @@ fn try_find_unmapped(
     node: &AssessedNode,
     id: &SystemId,
 ) -> Option<Vec<UnmappedPort>> {
-    let bound = cloud.southbound(|index| index.ports_on(id)).ok()?;
     let mapped = read_mapped(cloud, id)?;
+    let peers = cloud.northbound(|index| index.peers_of(id)).ok()?;
+    let peers = peers.into_iter();
+    let peers = peers.filter_map(|peer| Some((read_mapped(cloud, &peer)?, peer)));
+    let peers = Vec::from_iter(peers.filter(|(networks, _)| !networks.is_subset(&mapped)));
     let mut listed = node.chassis_node.spec.settings.bridge_mappings.iter();
-    let lacks_listed = listed.any(|mapping| !mapped.contains(&mapping.physical_network));
-    if bound.is_empty() || !(lacks_listed || has_other_mappings(cloud, id)) {
+    if peers.is_empty() && listed.all(|mapping| mapped.contains(&mapping.physical_network)) {
         return None;
     }
 
-    let networks = cloud.networks()?;
-    let view = cloud.northbound(|index| index.view(id, &bound)).ok()?;
-    let hosted = view.ports.iter().filter(|port| bound.contains(&port.name));
-    let unmapped = hosted.filter_map(|port| {
-        let network = find_missing(&networks, port, &mapped)?;
-        let others = port.successors(id).into_iter();
-        let mut mappings = others.filter_map(|other| read_mapped(cloud, &other.chassis));
+    let check_port = |port: GatewayPort| {
+        let network = find_missing(&port, &mapped)?.clone();
+        let successors = port.successors(id);
+        let can_move = peers.iter().any(|(networks, peer)| {
+            networks.contains(&network) && successors.iter().any(|row| row.chassis == *peer)
+        });
         Some(UnmappedPort {
-            name: port.name.clone(),
-            network: network.clone(),
-            can_move: mappings.any(|mapped| mapped.contains(network)),
+            name: port.name,
+            network,
+            can_move,
         })
+    };
+    let bound = cloud.southbound(|index| index.ports_on(id).clone()).ok()?;
+    let unmapped = cloud.northbound(|index| {
+        let ports = bound.iter().filter_map(|name| index.find_port(name));
+        ports.filter_map(check_port).collect()
     });
-    Some(unmapped.collect())
+    unmapped.ok()
 }
 
 /// Describes the fault of a gateway that lacks these networks.

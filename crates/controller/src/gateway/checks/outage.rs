@@ -40,10 +40,9 @@ impl Outage {
     }
 }
 
-/// Returns whether a port is cut off by the `failed` networks. If its network is unknown, as that
-/// of a new router may be, any failure counts.
+/// Returns whether a port on this physical network, if it has any, is cut off by the `failed` ones.
 pub fn is_cut_off(network: Option<&String>, failed: &BTreeSet<String>) -> bool {
-    network.map_or(!failed.is_empty(), |network| failed.contains(network))
+    network.is_some_and(|network| failed.contains(network))
 }
 
 /// Returns the failure for which a node must give up its ports at once, if any.

@@ -34,7 +34,7 @@ impl Arrivals {
         now: Instant,
         requeue: &mut Requeue,
     ) -> Vec<Announcement> {
-        let hosted = cloud.southbound(|index| &index.ports_on(id) - index.installing_ports());
+        let hosted = cloud.southbound(|index| index.ports_on(id) - index.installing_ports());
         let Ok(hosted) = hosted else {
             *self = Self::default();
             return Vec::new();
@@ -53,30 +53,28 @@ impl Arrivals {
 
         let last_expiry = self.recent.values().max();
         requeue.within(last_expiry.and_then(|expiry| time_until(*expiry, now)));
-        self.list_announcements(cloud).unwrap_or_default()
-    }
 
-    /// The agent skips the segments of a routed network that its node is not connected to.
-    fn list_announcements(&self, cloud: &impl Cloud) -> Option<Vec<Announcement>> {
-        self.recent.first_key_value()?;
-        let networks = cloud.networks()?;
-
-        let mut announcements = Vec::new();
         let ports = self.recent.keys();
-        for port in ports.filter(|port| !networks.unannounced.contains(*port)) {
-            let mac = cloud.southbound(|index| index.mac_of(port).cloned()).ok()?;
-            let Some((mac, localnets)) = mac.zip(networks.routed.get(port)) else {
-                continue;
-            };
-            announcements.extend(localnets.iter().map(|localnet| Announcement {
-                localnet_port: localnet.name.clone(),
-                vlan: localnet.vlan.and_then(|vlan| vlan.try_into().ok()),
-                mac: mac.clone(),
-            }));
-        }
-        announcements.truncate(MAX_ANNOUNCEMENTS);
-        Some(announcements)
+        let announcements = ports.filter_map(|port| read_announcements(cloud, port));
+        announcements.flatten().take(MAX_ANNOUNCEMENTS).collect()
     }
+}
+
+/// Returns one for each segment of the port's network. The agent skips those that its node is not
+/// connected to.
+fn read_announcements(cloud: &impl Cloud, port: &str) -> Option<Vec<Announcement>> {
+    let mac = cloud.southbound(|index| index.mac_of(port).cloned());
+    let mac = mac.ok()??;
+    let announcements = cloud.northbound(|index| {
+        let topology = index.topology();
+        let localnets = topology.routed(port).map(|localnet| Announcement {
+            localnet_port: localnet.name.clone(),
+            vlan: localnet.vlan.and_then(|vlan| vlan.try_into().ok()),
+            mac: mac.clone(),
+        });
+        topology.is_announced(port).then(|| localnets.collect())
+    });
+    announcements.ok()?
 }
 
 /// Whether one of our moves has brought the port to the node. A new router needs no announcement,

@@ -32,6 +32,7 @@ use std::time::{Duration, Instant};
 
 use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::{MoveState, NodePhase, ParkingCause, Role, TransferSummary};
+use ovn_chassis_ovn::indexed::NotSynced;
 
 use self::claims::{Bindings, CLAIM_TIMEOUT};
 use self::decision::Decision;
@@ -44,7 +45,7 @@ use self::transfers::{Transfers, Wait};
 use super::checks::networks;
 use super::cloud::{AssessedNode, Cloud, Now};
 use super::last_gateway;
-use super::plan::{self, PlanError, Source, failed_successors};
+use super::plan::{self, Source, failed_successors};
 use super::wait::{POLL_INTERVAL, SLOW_POLL_INTERVAL, time_until};
 
 /// The input of [`Move::advance`].
@@ -126,7 +127,7 @@ impl Move {
         &mut self,
         input: &Input<'a, C>,
         decision: &mut Decision,
-    ) -> Result<Option<Recipients<'a, C>>, PlanError> {
+    ) -> Result<Option<Recipients<'a, C>>, NotSynced> {
         let Input { cloud, id, .. } = *input;
         let chassis_node = &input.node.chassis_node;
         let phase = chassis_node.phase();
@@ -165,7 +166,7 @@ impl Move {
             }
             Direction::Back => {
                 let mut plan = plan::read_return_plan(cloud, id)?;
-                let recipients = Recipients::read(cloud, id).ok_or(PlanError::NetworksPending)?;
+                let recipients = Recipients::read(cloud, id)?;
                 recipients.defer_unmapped(&mut plan.restoration);
                 decision.progress = self.ports.update_return(&plan, &bindings, now);
                 Some(recipients)
@@ -228,8 +229,11 @@ impl Move {
         };
 
         let (cloud, now) = (input.cloud, input.now.monotonic);
-        let transfers = Some(&self.transfers).filter(|_| input.can_wait_for_connections());
-        decision.readiness = match transfers.and_then(|t| t.find_obstacle(cloud, batch, now)) {
+        let loss = match input.can_wait_for_connections() {
+            true => self.transfers.find_obstacle(cloud, batch, now),
+            false => None,
+        };
+        decision.readiness = match loss {
             Some(loss) => BatchReadiness::Blocked(loss),
             None => self
                 .preconditions
@@ -332,7 +336,7 @@ impl Move {
     fn await_databases<C: Cloud>(
         &mut self,
         input: &Input<'_, C>,
-        error: &PlanError,
+        error: &NotSynced,
         decision: &mut Decision,
     ) {
         let now = input.now.monotonic;
@@ -356,11 +360,12 @@ pub fn find_return_obstacle(
     cloud: &impl Cloud,
     node: &AssessedNode,
     id: &SystemId,
-) -> Result<Option<String>, PlanError> {
+) -> Result<Option<String>, NotSynced> {
     let chassis_node = &node.chassis_node;
     let failure = chassis_node.failed_return().map(String::as_str);
     let has_failed = chassis_node.lifecycle().placement.is_failing();
-    let lost_networks = networks::find_lost(cloud, node).ok_or(PlanError::NetworksPending)?;
+    let plan = plan::read_return_plan(cloud, id)?;
+    let lost_networks = networks::find_possibly_lost(cloud, node);
     let is_unfit = !node.health.works() || !lost_networks.is_empty();
     let problem = (node.health.problem().filter(|_| is_unfit).or(failure))
         .or(has_failed.then_some("it has stopped forwarding"))
@@ -369,9 +374,7 @@ pub fn find_return_obstacle(
         return Ok(Some(problem.to_owned()));
     }
 
-    let plan = plan::read_return_plan(cloud, id)?;
-    let recipients = Recipients::read(cloud, id).ok_or(PlanError::NetworksPending)?;
-    Ok(recipients.describe_ineligible(&plan.restoration))
+    Ok(Recipients::read(cloud, id)?.describe_ineligible(&plan.restoration))
 }
 
 /// Returns where the ports of a node have to move, if anywhere.

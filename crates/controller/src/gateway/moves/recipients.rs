@@ -1,10 +1,10 @@
 //! Checks the gateways that get ports in a return, as a move checks its successors. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use ovn_chassis_api::ids::SystemId;
-use ovn_chassis_ovn::northbound::{GatewayPort, PhysicalNetworks, Step};
+use ovn_chassis_ovn::indexed::NotSynced;
+use ovn_chassis_ovn::northbound::{GatewayPort, Step};
 
 use super::transaction::read_host;
 use crate::gateway::checks::networks;
@@ -15,26 +15,22 @@ use crate::gateway::plan::peers::{Availability, NetworkFault, Peer, rate_health}
 pub struct Recipients<'a, C> {
     cloud: &'a C,
     id: &'a SystemId,
-    networks: Arc<PhysicalNetworks>,
     ports: BTreeMap<String, GatewayPort>,
     gateways: BTreeMap<SystemId, Peer>,
 }
 
 impl<'a, C: Cloud> Recipients<'a, C> {
-    /// Returns `None` while the ports of the chassis `id` or their networks cannot be read.
-    pub fn read(cloud: &'a C, id: &'a SystemId) -> Option<Self> {
-        let networks = networks::read_if_mappings_differ(cloud, id)?;
-        let view = cloud.northbound(|index| index.view(id, &BTreeSet::new()));
-        let view = view.ok()?;
+    /// Fails while the ports of the chassis `id` cannot be read.
+    pub fn read(cloud: &'a C, id: &'a SystemId) -> Result<Self, NotSynced> {
+        let view = cloud.northbound(|index| index.view(id, &BTreeSet::new()))?;
 
         let ids = view.other_chassis().into_iter().chain([id]);
         let gateways = ids.map(|id| (id.clone(), read_gateway(cloud, id)));
         let gateways = gateways.collect();
         let ports = view.ports.into_iter().map(|port| (port.name.clone(), port));
-        Some(Self {
+        Ok(Self {
             cloud,
             id,
-            networks,
             ports: ports.collect(),
             gateways,
         })
@@ -67,7 +63,7 @@ impl<'a, C: Cloud> Recipients<'a, C> {
         let gateway = self.gateways.get(id)?;
         let mut ports = step.ports.iter().filter_map(|name| self.ports.get(name));
         ports.find_map(|port| {
-            match gateway.find_fault(self.networks.get(port, &gateway.networks))? {
+            match gateway.find_fault(port.network(&gateway.networks))? {
                 // A port is no worse off if its host lacks the network too.
                 NetworkFault::Unmapped(network) if self.is_mapped_by_host(port) => {
                     Some((id, network))
@@ -79,9 +75,7 @@ impl<'a, C: Cloud> Recipients<'a, C> {
 
     fn is_mapped_by_host(&self, port: &GatewayPort) -> bool {
         let host = read_host(self.cloud, &port.name).and_then(|id| self.gateways.get(&id));
-        host.is_some_and(|host| {
-            networks::find_missing(&self.networks, port, &host.networks).is_none()
-        })
+        host.is_some_and(|host| networks::find_missing(port, &host.networks).is_none())
     }
 }
 

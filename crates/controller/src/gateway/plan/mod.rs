@@ -9,7 +9,6 @@ pub mod peers;
 pub mod successors;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use k8s_openapi::jiff::Timestamp;
 use ovn_chassis_api::ids::SystemId;
@@ -29,15 +28,6 @@ use super::parking::has_just_recovered;
 const MAX_PORT_NAMES: usize = 1000;
 /// The maximum number of entries in `status.lifecycle.gatewayPorts`.
 const MAX_SUCCESSORS: usize = 64;
-
-/// Why the move of a chassis' gateway ports cannot be planned yet.
-#[derive(Debug, thiserror::Error)]
-pub enum PlanError {
-    #[error(transparent)]
-    NotSynced(#[from] NotSynced),
-    #[error("the physical networks of the gateway ports are being read")]
-    NetworksPending,
-}
 
 /// A chassis whose ports may have to move.
 pub struct Source<'a, C> {
@@ -105,7 +95,7 @@ impl<'a, C: Cloud> Source<'a, C> {
     /// # Errors
     ///
     /// Fails while the data that the plan needs has not been read from the databases.
-    pub fn predict_drain(&self) -> Result<MovePlan, PlanError> {
+    pub fn predict_drain(&self) -> Result<MovePlan, NotSynced> {
         self.plan(&BTreeSet::new(), false)
     }
 
@@ -115,11 +105,11 @@ impl<'a, C: Cloud> Source<'a, C> {
     /// # Errors
     ///
     /// See [`Self::predict_drain`].
-    pub fn plan_remaining(&self, moving: &BTreeSet<String>) -> Result<MovePlan, PlanError> {
+    pub fn plan_remaining(&self, moving: &BTreeSet<String>) -> Result<MovePlan, NotSynced> {
         self.plan(moving, self.keeps_rows)
     }
 
-    fn plan(&self, moving: &BTreeSet<String>, is_parking: bool) -> Result<MovePlan, PlanError> {
+    fn plan(&self, moving: &BTreeSet<String>, is_parking: bool) -> Result<MovePlan, NotSynced> {
         let cloud = self.cloud;
         let bound = self.read_bound_ports(moving);
         // Another client may have removed the gateway row of a port that is still bound to the
@@ -145,17 +135,13 @@ impl<'a, C: Cloud> Source<'a, C> {
         };
 
         let own_networks = read_mapped(cloud, self.id).unwrap_or_default();
-        let networks = if needs_networks(&own_networks, &cause, &peers) {
-            cloud.networks().ok_or(PlanError::NetworksPending)?
-        } else {
-            Arc::default()
-        };
         // If none of a port's gateways maps its network, as with SR-IOV, any of them will do.
         let network_of = |port: &GatewayPort| {
+            let network = port.network(&own_networks)?;
             let others = port.others(self.id).filter_map(|c| peers.get(&c.chassis));
             let mut mappings = others.map(|peer| &peer.networks).chain([&own_networks]);
-            let network = networks.get(port, &own_networks);
-            network.filter(|network| mappings.any(|mapped| mapped.contains(*network)))
+            let is_mapped = mappings.any(|mapped| mapped.contains(network));
+            is_mapped.then(|| network.clone())
         };
         Ok(plan_move(&view, network_of, &bound, &peers, &cause))
     }
@@ -176,7 +162,7 @@ impl<'a, C: Cloud> Source<'a, C> {
     fn read_bound_ports(&self, moving: &BTreeSet<String>) -> Result<BTreeSet<String>, NotSynced> {
         let (mut bound, mut unbound) = self.cloud.southbound(|index| {
             let unbound: Vec<_> = index.unbound_ports().cloned().collect();
-            (index.ports_on(self.id), unbound)
+            (index.ports_on(self.id).clone(), unbound)
         })?;
 
         let has_failed_return = self.has_failed_return();
@@ -276,7 +262,8 @@ impl<'a, C: Cloud> Source<'a, C> {
     /// Returns the gateway ports that the chassis hosts, or `None` while they cannot be read.
     pub fn read_hosted_ports(&self) -> Option<HostedPorts> {
         let cloud = self.cloud;
-        let mut bound = cloud.southbound(|index| index.ports_on(self.id)).ok()?;
+        let bound = cloud.southbound(|index| index.ports_on(self.id).clone());
+        let mut bound = bound.ok()?;
         // Since OVN 25.03, a router port may have a second binding, named after its peer.
         cloud
             .northbound(|index| bound.retain(|port| !index.candidates_of(port).is_empty()))
@@ -316,31 +303,6 @@ pub struct HostedPorts {
     pub by_successor: Vec<GatewayPorts>,
     /// Some ports have only a busy successor, which may turn out to be unhealthy without any event.
     pub is_provisional: bool,
-}
-
-/// Returns whether a plan depends on the physical network of each port. These take a query, which
-/// the common failover, between gateways with the same networks, should not wait for.
-fn needs_networks(
-    own: &BTreeSet<String>,
-    cause: &MoveCause,
-    peers: &BTreeMap<SystemId, Peer>,
-) -> bool {
-    let outage = cause.outage.as_ref().filter(|outage| !outage.is_total);
-    let has_partial_loss = outage.is_some_and(|outage| is_partial_loss(&outage.networks, own));
-    let mut peers = peers.values();
-    peers.any(|peer| match peer.availability {
-        Availability::Unhealthy | Availability::Unregistered => false,
-        _ => {
-            has_partial_loss
-                || !own.is_subset(&peer.networks)
-                || outage.is_some_and(|outage| !outage.unmapped.is_empty())
-                || is_partial_loss(&peer.failed_networks, &peer.networks)
-        }
-    })
-}
-
-fn is_partial_loss(failed: &BTreeSet<String>, mapped: &BTreeSet<String>) -> bool {
-    !failed.is_empty() && !mapped.is_subset(failed)
 }
 
 /// Returns the ports of a chassis, and the host of each one that has a Southbound row.

@@ -97,9 +97,9 @@ impl MovePlan {
 /// - `network_of`: the physical network that a port uses on the chassis.
 /// - `bound`: the ports that are bound to the chassis, or have left it and are bound nowhere.
 /// - `peers`: the other candidates that are registered in the Southbound database.
-pub fn plan_move<'a>(
+pub fn plan_move(
     northbound: &GatewayView,
-    network_of: impl Fn(&GatewayPort) -> Option<&'a String>,
+    network_of: impl Fn(&GatewayPort) -> Option<String>,
     bound: &BTreeSet<String>,
     peers: &BTreeMap<SystemId, Peer>,
     cause: &MoveCause,
@@ -119,7 +119,7 @@ pub fn plan_move<'a>(
         plan: MovePlan::default(),
     };
     for port in &northbound.ports {
-        planner.add_failures(port, network_of(port));
+        planner.add_failures(port, network_of(port).as_ref());
     }
     for port in &northbound.ports {
         planner.add_port(port);

@@ -56,8 +56,8 @@ fn choose_host<'a>(
 /// database cannot be read.
 pub fn hosts_any(cloud: &impl Cloud, chassis: &SystemId, routers: &BTreeSet<String>) -> bool {
     let has_router = cloud.southbound(|index| {
-        let ports = index.ports_on(chassis);
-        let mut hosted = ports.iter().filter_map(|port| index.router_of(port));
+        let ports = index.ports_on(chassis).iter();
+        let mut hosted = ports.filter_map(|port| index.router_of(port));
         hosted.any(|router| routers.contains(router))
     });
     has_router.unwrap_or(true)

@@ -65,10 +65,10 @@ pub fn plan_with(northbound: &GatewayView, bound: &[&str], cause: &MoveCause) ->
         .into_iter()
         .map(|id| (id.clone(), peer(id)))
         .collect();
-    let network = "physnet1".to_owned();
+    let network_of = |_: &GatewayPort| Some("physnet1".to_owned());
     let bound = bound.iter().map(ToString::to_string).collect();
 
-    plan_move(northbound, |_| Some(&network), &bound, &peers, cause)
+    plan_move(northbound, network_of, &bound, &peers, cause)
 }
 
 /// Summarizes a plan in one line.
@@ -256,7 +256,7 @@ fn only_ports_that_are_cut_off_are_urgent(#[case] failed: &str, #[case] urgent: 
 }
 
 #[test]
-fn unknown_network_avoids_any_failed_uplink() {
+fn port_without_a_physical_network_needs_no_uplink() {
     let peers = [("lost2".into(), peer(&"lost2".into()))].into();
     let plan = plan_move(
         &view(&["gw1 2, lost2 1"]),
@@ -265,7 +265,7 @@ fn unknown_network_avoids_any_failed_uplink() {
         &peers,
         &MoveCause::default(),
     );
-    assert_eq!(plan.ports_without_successor(), ["lrp-0"]);
+    assert_eq!(plan.successors["lrp-0"], ["lost2".into()]);
 }
 
 #[rstest]
