@@ -20,7 +20,7 @@ PYTHON_SOURCES := benches/moves/connections.py
 
 .PHONY: help demo test test-smoke test-full test-unit test-integration test-e2e test-upgrade \
 	test-neutron chaos model model-large fuzz bench bench-pod-replacement bench-transfer bench-moves \
-	bench-packet-loss bench-restarts bench-memory scale lint golden release pin packages tools image \
+	bench-move-cost bench-packet-loss bench-restarts bench-memory scale lint golden release pin packages tools image \
 	lab-up lab-down lab-kubectl
 
 help: ## List the targets
@@ -86,6 +86,10 @@ bench-transfer: packages tools ## Measure a transfer of 100,000 connections, and
 
 bench-moves: ## Measure gateway moves without an emulator (ROUTERS='10 300'; see benches/moves/run)
 	@benches/moves/run
+
+bench-move-cost: packages tools ## Measure the controller's work in a large cloud (ROUTERS='500 5000', VLANS=300)
+	tests/lab/build-binary
+	$(RUN_BENCHMARK) move_cost::
 
 bench-restarts: ## Measure restarts of a large gateway without an emulator (ROUTERS='10 300')
 	@benches/moves/run restarts

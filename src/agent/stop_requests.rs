@@ -41,7 +41,12 @@ pub async fn relay_stop_requests(
         publish.send_if_modified(|current| std::mem::replace(current, request) != request);
         if let Some(request) = request {
             let stopped = find_stopped_daemon(node).await;
-            let response = plan_response(request, chassis_node.as_deref(), stopped);
+            let is_managed = chassis_node.is_some() || !cache.is_synced(&key.namespace);
+            // A node that misses every move has nothing to wait for.
+            let response = match !request.moves_ports() && (stopped.is_some() || !is_managed) {
+                true => allow(request),
+                false => plan_response(request, chassis_node.as_deref(), stopped),
+            };
             state_dir.write_stop_response(Some(response));
         }
 
@@ -79,13 +84,23 @@ async fn find_stopped_daemon(node: &LocalNode) -> Option<Daemon> {
     matches!(controller, Ok(None)).then_some(Daemon::OvnController)
 }
 
+fn allow(request: StopRequest) -> StopResponse {
+    StopResponse {
+        id: request.id,
+        allowed: true,
+        ..StopResponse::default()
+    }
+}
+
 /// Returns the controller's response, or one that tells the hook why it gets no answer.
 fn plan_response(
     request: StopRequest,
     chassis_node: Option<&OVNChassisNode>,
     stopped: Option<Daemon>,
 ) -> StopResponse {
-    let is_reported = chassis_node.and_then(OVNChassisNode::stop_request) == Some(request);
+    let reported = chassis_node.and_then(OVNChassisNode::stop_request);
+    let is_reported =
+        reported.is_some_and(|r| (r.id, r.generation) == (request.id, request.generation));
     let response = chassis_node.and_then(OVNChassisNode::stop_response);
     let response = response.filter(|response| response.id == request.id);
     let is_current = |response: &StopResponse| {

@@ -41,7 +41,7 @@ enum HookCommand {
     /// ovn-remote (the other daemons). A daemon that crashes after more than a minute is restarted.
     /// If it crashes sooner, or twice in ten minutes, the container exits with the daemon's status.
     Start(StartArgs),
-    /// Wait for the node's gateway ports to leave, then stop a daemon gracefully
+    /// Wait for gateway ports to move, then stop a daemon gracefully
     ///
     /// Takes at most 60 seconds more than --move-timeout. Exits with status 1 if it fails to ask
     /// the daemon to stop.
@@ -78,7 +78,7 @@ struct StartArgs {
 struct PreStopArgs {
     /// The daemon of this container
     daemon: Daemon,
-    /// How long to wait for the gateway ports to leave (ovs-vswitchd), in seconds or such as 5m.
+    /// How long to wait for gateway ports to move, in seconds or such as 5m.
     /// The pod's terminationGracePeriodSeconds should be 60 more
     #[arg(long, default_value_t = 300, value_name = "DURATION")]
     #[arg(value_parser = seconds_in(1..=MAX_MOVE_SECONDS))]

@@ -1,4 +1,4 @@
-//! Delays the stop of a gateway's daemons until its ports have left.
+//! Delays the stop of a node's daemons until its gateway ports have left, and no others are moving.
 //!
 //! ```text
 //! hook of ovs-vswitchd ── stop-request ──► agent ── status.stopRequest ──────────► controller
@@ -6,7 +6,8 @@
 //! ```
 //!
 //! The hook repeats its request every few seconds, so it notices if any part of that chain fails.
-//! The hooks of the other two daemons wait for this one, because the move needs all three.
+//! The hooks of the other two daemons wait for this one, because the move needs all three. That of
+//! `ovn-controller` sends a request of its own if its daemon stops alone.
 
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -16,7 +17,7 @@ use std::time::Duration;
 use nix::libc::O_NONBLOCK;
 use ovn_chassis_api::StopRequest;
 use ovn_chassis_runtime::ops::PolicyTimer;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use crate::host::daemon::Daemon;
 use crate::host::node::LocalNode;
@@ -38,65 +39,104 @@ pub(crate) const MAX_MOVE_SECONDS: u32 = 3600;
 const NO_AGENT: &str = "no agent has reported on this node; check that it runs, and that both \
     containers mount the host's /run/ovn-chassis";
 
-/// Keeps the node parked until it is dropped, and then withdraws the request.
-pub(crate) struct RequestGuard<'a>(&'a StateDir);
+/// Keeps the request of a daemon's hook in force until it is dropped.
+pub(crate) struct RequestGuard<'a>(&'a StateDir, Daemon);
 
 impl Drop for RequestGuard<'_> {
     fn drop(&mut self) {
-        self.0.write_stop_request(None);
+        self.0.write_stop_request(self.1, None);
     }
 }
 
-/// Waits until the node's gateway ports have left or cannot leave, for at most `limit`.
-///
-/// The caller must hold the lock of the hook of `ovs-vswitchd`.
-pub(crate) async fn move_ports(node: &LocalNode, limit: Duration) -> RequestGuard<'_> {
+/// Waits until `ovs-vswitchd` may stop, for at most `limit`. The caller must hold the lock of its
+/// hook.
+pub(crate) async fn delay_switch(node: &LocalNode, limit: Duration) -> RequestGuard<'_> {
+    let daemon = Daemon::OvsVswitchd;
     let cause = match node.state_dir.read_has_gateway_rows() {
-        Some(true) => timeout(limit, request_move(node))
+        Some(has_rows) => ask(node, daemon, has_rows, limit)
             .await
-            .unwrap_or_else(|_| {
-                let seconds = limit.as_secs();
-                Some(format!("--move-timeout has expired after {seconds} s"))
-            }),
-        Some(false) => None,
+            .filter(|_| has_rows),
         None => Some(NO_AGENT.to_owned()),
     };
     report(node, cause);
-    RequestGuard(&node.state_dir)
+    RequestGuard(&node.state_dir, daemon)
 }
 
-/// Asks the controller to move the ports, and waits for its response. Returns the reason if some
-/// ports may still be on the node.
-async fn request_move(node: &LocalNode) -> Option<String> {
+/// Waits until `ovn-controller` may stop. It asks for at most `limit`, and the caller must hold the
+/// lock of its hook.
+pub(crate) async fn delay_controller(node: &LocalNode, limit: Duration) -> RequestGuard<'_> {
+    let daemon = Daemon::OvnController;
+    let request = RequestGuard(&node.state_dir, daemon);
+    let Some(has_rows) = node.state_dir.read_has_gateway_rows() else {
+        return request;
+    };
+    if has_rows {
+        wait_for_switch(node).await;
+    }
+
+    let switch_stops = async {
+        while !is_switch_stopping(node) {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = switch_stops => wait_for_switch(node).await,
+        _ = ask(node, daemon, false, limit) => {}
+    }
+    request
+}
+
+/// Asks the controller whether `daemon` may stop, and waits for its response. Returns the reason if
+/// some ports may still be on the node, or on their way.
+async fn ask(
+    node: &LocalNode,
+    daemon: Daemon,
+    moves_ports: bool,
+    limit: Duration,
+) -> Option<String> {
     if !node.is_running(Daemon::OvsVswitchd) {
         // Stopping this container then affects no traffic.
         return Some("this pod's ovs-vswitchd is not running".to_owned());
     }
 
+    let deadline = Instant::now() + limit;
+    let id = uptime().as_millis().try_into().unwrap_or_default();
+    let send = |generation| {
+        let time_left = deadline.saturating_duration_since(Instant::now());
+        let request = StopRequest {
+            id,
+            generation,
+            seconds_left: time_left.as_millis().div_ceil(1000).try_into().ok(),
+            keeps_ports: Some(!moves_ports),
+        };
+        node.state_dir.write_stop_request(daemon, Some(request));
+        Instant::now()
+    };
+
     let mut response_timeout = RESPONSE_TIMEOUT.get();
     let repeat_interval = response_timeout / 2;
-    let mut request = StopRequest {
-        id: uptime().as_millis().try_into().unwrap_or_default(),
-        generation: 1,
-    };
-    let mut sent_at = Instant::now();
-    node.state_dir.write_stop_request(Some(request));
-    tracing::info!("waiting for the gateway ports to leave");
+    let mut generation = 1;
+    let mut sent_at = send(generation);
+    tracing::info!("waiting for gateway ports to move");
 
     while node.is_running(Daemon::OvsVswitchd) {
         let response = node.state_dir.read_stop_response();
-        let response = response.filter(|response| response.id == request.id);
+        let response = response.filter(|response| response.id == id);
         let response = response.unwrap_or_default();
         if response.allowed {
             return response.message;
         }
+        if Instant::now() >= deadline {
+            let seconds = limit.as_secs();
+            return Some(format!("--move-timeout has expired after {seconds} s"));
+        }
 
-        let is_answered = response.observed_generation >= request.generation;
+        let is_answered = response.observed_generation >= generation;
         if is_answered && sent_at.elapsed() >= repeat_interval {
-            request.generation += 1;
+            generation += 1;
             response_timeout = RESPONSE_TIMEOUT.get() * MOVING_TIMEOUT_FACTOR;
-            sent_at = Instant::now();
-            node.state_dir.write_stop_request(Some(request));
+            sent_at = send(generation);
         } else if sent_at.elapsed() >= response_timeout {
             let no_response = "the agent does not answer".to_owned();
             return Some(response.message.unwrap_or(no_response));
@@ -128,9 +168,9 @@ fn write_to_switch_log(node: &LocalNode, line: &str) -> Option<()> {
     stderr.ok()?.write_all(line.as_bytes()).ok()
 }
 
-/// Whether the hook of `ovs-vswitchd` would wait for gateway ports.
-pub(crate) fn may_host_ports(node: &LocalNode) -> bool {
-    node.state_dir.read_has_gateway_rows() == Some(true)
+fn is_switch_stopping(node: &LocalNode) -> bool {
+    let is_hook_running = node.state_dir.is_hook_running(Daemon::OvsVswitchd);
+    is_hook_running.unwrap_or(false)
 }
 
 /// Waits until `ovs-vswitchd` has exited, or its hook has not been running for
@@ -140,8 +180,7 @@ pub(crate) async fn wait_for_switch(node: &LocalNode) {
     let mut hook_seen_at = Instant::now();
 
     while node.is_running(Daemon::OvsVswitchd) && hook_seen_at.elapsed() < HOOK_START_TIMEOUT {
-        let is_hook_running = node.state_dir.is_hook_running(Daemon::OvsVswitchd);
-        if is_hook_running.unwrap_or(false) {
+        if is_switch_stopping(node) {
             hook_seen_at = Instant::now().min(deadline);
         }
         tracing::trace!("waiting for the hook of ovs-vswitchd");

@@ -128,10 +128,10 @@ pub async fn run(
     match daemon {
         Daemon::OvsVswitchd => prepare_switch(node, &process, move_timeout, stop_timeout).await,
         Daemon::OvsdbServer => process.while_running(prepare_database(node)).await,
-        Daemon::OvnController if gateway::may_host_ports(node) => {
-            process.while_running(gateway::wait_for_switch(node)).await;
+        Daemon::OvnController => {
+            let preparation = prepare_controller(node, move_timeout);
+            process.while_running(preparation).await;
         }
-        Daemon::OvnController => {}
     }
 
     // A script that handles SIGTERM may send its own `exit`, which overrides ours if the daemon is
@@ -174,7 +174,7 @@ async fn prepare_switch(
         return;
     }
 
-    let _request = gateway::move_ports(node, move_timeout).await;
+    let _request = gateway::delay_switch(node, move_timeout).await;
     let (state, flows) = tokio::join!(
         save_switch_state(node, stop_timeout),
         node.save_flows(save_time_limit(stop_timeout))
@@ -186,6 +186,17 @@ async fn prepare_switch(
     // A database in this container has no hook of its own, and may exit together with the switch.
     if let Ok(Some(_)) = Process::find(&node.dirs, Daemon::OvsdbServer).await {
         node.cancel_flow_restore_wait().await;
+    }
+}
+
+async fn prepare_controller(node: &LocalNode, move_timeout: Duration) {
+    // Without access to the run directory, the request would get no response.
+    match poll(|| node.state_dir.try_lock_hook(Daemon::OvnController)).await {
+        Ok(_hook_lock) => drop(gateway::delay_controller(node, move_timeout).await),
+        Err(error) => {
+            tracing::warn!("{error}; mount the host's /run/ovn-chassis, and run as root");
+            gateway::wait_for_switch(node).await;
+        }
     }
 }
 

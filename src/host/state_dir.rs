@@ -6,7 +6,7 @@
 //! | `NAME.holder` | the UID of the pod that has the node lock | held while that changes |
 //! | `DAEMON.lock` | | taken by `hook start`, and held until the daemon exits |
 //! | `DAEMON.stopping` | | held while the daemon's preStop hook runs |
-//! | `has-*`, `stop-*` | see `stop_request` | |
+//! | `has-*`, `*stop-*` | see `stop_request` | |
 //! | `reserve` | see `reserve` | |
 //! | `ready` | the latest pod whose agent became ready | |
 //! | `baseline` | what worked under that pod | |

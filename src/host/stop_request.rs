@@ -1,5 +1,5 @@
-//! The files through which the preStop hook of `ovs-vswitchd` asks the agent to have the node's
-//! gateway ports moved. Each holds one JSON value, or `null`.
+//! The files through which a preStop hook asks the agent whether its daemon may stop. Each holds one
+//! JSON value, or `null`.
 
 use ovn_chassis_api::{StopRequest, StopResponse};
 use serde::Serialize;
@@ -10,9 +10,15 @@ use super::state_dir::{StateDir, read_state, replace_state};
 
 const GATEWAY_FILE: &str = "has-gateway-rows";
 const RELEASED_FILE: &str = "has-released-ports";
-const REQUEST_FILE: &str = "stop-request";
 const RESPONSE_FILE: &str = "stop-response";
 const WARNING_FILE: &str = "stop-warning";
+
+fn request_file(daemon: Daemon) -> &'static str {
+    match daemon {
+        Daemon::OvnController => "ovn-controller.stop-request",
+        Daemon::OvsVswitchd | Daemon::OvsdbServer => "stop-request",
+    }
+}
 
 impl StateDir {
     /// Whether the node may host gateway ports. `None` if no agent has said so since the boot.
@@ -33,15 +39,18 @@ impl StateDir {
         self.write_json(RELEASED_FILE, Some(has_released));
     }
 
-    /// Reads the request of the hook that is running. A hook that was killed has none.
+    /// Reads the request of the hook that is running. A hook that was killed has none. That of
+    /// `ovs-vswitchd` goes first, because the other one waits for it.
     pub(crate) fn read_stop_request(&self) -> Option<StopRequest> {
-        let request = self.read_json(REQUEST_FILE)?;
-        let is_running = self.is_hook_running(Daemon::OvsVswitchd).ok()?;
-        is_running.then_some(request)
+        let mut daemons = [Daemon::OvsVswitchd, Daemon::OvnController].into_iter();
+        daemons.find_map(|daemon| {
+            let request = self.read_json(request_file(daemon))?;
+            self.is_hook_running(daemon).ok()?.then_some(request)
+        })
     }
 
-    pub(crate) fn write_stop_request(&self, request: Option<StopRequest>) {
-        self.write_json(REQUEST_FILE, request);
+    pub(crate) fn write_stop_request(&self, daemon: Daemon, request: Option<StopRequest>) {
+        self.write_json(request_file(daemon), request);
     }
 
     /// Reads the latest response, which may be for an earlier request.

@@ -134,7 +134,7 @@ async fn sync_bindings(southbound: Client) {
 
 /// Returns the update for a gateway port that is bound to the wrong chassis.
 fn plan_binding(replica: &Replica, uuid: Uuid, port: &Row) -> Option<Operation> {
-    if port.text("type") != Ok("chassisredirect") {
+    if !matches!(port.text("type"), Ok("chassisredirect" | "external")) {
         return None;
     }
     let group = port.optional_uuid("ha_chassis_group").ok()?;

@@ -1,21 +1,15 @@
 //! Restarts, drains, restores and removes gateways while Neutron schedules routers onto them.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Debug;
+use std::collections::BTreeSet;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
-use test_support::central::Topology;
 use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT, GATEWAY_LABEL, World};
 use test_support::{poll_until, poll_until_true};
 
-use crate::fake_chassis::{self, TaskGuard};
-use crate::server::Neutron;
-use crate::transactions;
-
-const NODES: [&str; 3] = ["neutron-a", "neutron-b", "neutron-c"];
-const ROUTERS: usize = 4;
+use crate::scenario::{NODES, ROUTERS, Scenario, wait_for_value};
+use crate::{fake_chassis, transactions};
 
 /// Three times as long as Neutron takes to react to a Southbound event.
 const SETTLE_PERIOD: Duration = Duration::from_secs(3);
@@ -45,61 +39,7 @@ fn gateway_lifecycle() {
     assert!(audit.violations.is_empty(), "{:#?}", audit.violations);
 }
 
-// `world` is declared last, so that it is dropped after everything that uses its databases.
-struct Scenario {
-    neutron: Neutron,
-    external_network: String,
-    routers: Vec<String>,
-    /// The system-id of each of [`NODES`].
-    system_ids: [String; 3],
-    registrations: [Option<TaskGuard>; 3],
-    port_binder: Option<TaskGuard>,
-    world: World,
-}
-
 impl Scenario {
-    fn start() -> Self {
-        let mut world = World::new("neutron", Topology::default());
-        world.create_chassis(json!({
-            "bridgeMappings": [{"physicalNetwork": "physnet1", "bridge": "br-ex"}],
-        }));
-        for node in NODES {
-            world.add_node(node, true, true);
-            let mappings = ("ovn-bridge-mappings", "physnet1:br-ex");
-            world.node(node).set_external_ids(&[mappings]);
-        }
-        world.start_controller(&[], &[]);
-        for node in NODES {
-            world.start_agent(node);
-        }
-        for node in NODES {
-            world.wait_applied(node);
-        }
-
-        let system_ids = NODES.map(|node| world.recorded_system_id(node));
-        let registrations =
-            NODES.map(|node| Some(fake_chassis::register(&world, world.node(node))));
-        let port_binder = Some(fake_chassis::bind_gateway_ports(&world));
-
-        let neutron = Neutron::start(world.dir.join("neutron"), &world.central);
-        let external_network = neutron.create_external_network();
-        let routers = (0..ROUTERS)
-            .map(|index| neutron.create_router(&format!("router{index}"), &external_network))
-            .collect();
-
-        let scenario = Self {
-            neutron,
-            external_network,
-            routers,
-            system_ids,
-            registrations,
-            port_binder,
-            world,
-        };
-        scenario.wait_for_row_counts([ROUTERS; 3]);
-        scenario
-    }
-
     /// Neutron schedules new routers while the gateway's ports are moving away.
     fn rollout_during_neutron_restart(&mut self) {
         let rows_before = self.gateway_rows();
@@ -295,24 +235,6 @@ impl Scenario {
         rows
     }
 
-    /// Returns the number of gateway rows per chassis name.
-    fn row_counts(&self) -> BTreeMap<String, usize> {
-        let mut counts = BTreeMap::new();
-        for name in self.world.central.gateway_rows() {
-            *counts.entry(name).or_default() += 1;
-        }
-        counts
-    }
-
-    /// Converts one count per node to the format of [`Self::row_counts`].
-    fn counts_by_chassis(&self, counts: [usize; 3]) -> BTreeMap<String, usize> {
-        let system_ids = self.system_ids.iter().cloned();
-        system_ids
-            .zip(counts)
-            .filter(|(_, count)| *count > 0)
-            .collect()
-    }
-
     /// Returns the gateway ports that are bound to a node.
     fn bound_ports(&self, index: usize) -> BTreeSet<String> {
         let chassis = fake_chassis::chassis_uuid(&self.world, &self.system_ids[index]);
@@ -325,14 +247,6 @@ impl Scenario {
             &format!("chassis={chassis}"),
         ]);
         ports.split_whitespace().map(str::to_owned).collect()
-    }
-
-    #[track_caller]
-    fn wait_for_row_counts(&self, counts: [usize; 3]) {
-        let expected = self.counts_by_chassis(counts);
-        wait_for_value("the row counts", DEFAULT_TIMEOUT * 2, &expected, || {
-            self.row_counts()
-        });
     }
 
     #[track_caller]
@@ -360,21 +274,4 @@ impl Scenario {
             thread::sleep(POLL_INTERVAL);
         }
     }
-}
-
-#[track_caller]
-fn wait_for_value<T: PartialEq + Debug>(
-    description: &str,
-    timeout: Duration,
-    expected: &T,
-    read: impl Fn() -> T,
-) {
-    poll_until(description, timeout, || {
-        let actual = read();
-        if actual == *expected {
-            Ok(())
-        } else {
-            Err(format!("expected {expected:#?}, found {actual:#?}"))
-        }
-    });
 }

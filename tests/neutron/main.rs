@@ -10,5 +10,7 @@
 
 mod fake_chassis;
 mod gateway_lifecycle;
+mod routers;
+mod scenario;
 mod server;
 mod transactions;

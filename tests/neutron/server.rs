@@ -126,6 +126,28 @@ impl Neutron {
         self.create("router", router)
     }
 
+    /// Creates a VLAN network with a subnet, and returns the IDs of both.
+    pub fn create_vlan_network(&self, cidr: &str) -> (String, String) {
+        let network = json!({
+            "provider:network_type": "vlan",
+            "provider:physical_network": "physnet1",
+        });
+        let network_id = self.create("network", network);
+        let subnet = json!({"network_id": network_id, "ip_version": 4, "cidr": cidr});
+        (network_id, self.create("subnet", subnet))
+    }
+
+    /// Creates the port of a bare-metal host, and returns its ID. In OVN, it has the type `external`.
+    pub fn create_bare_metal_port(&self, network_id: &str) -> String {
+        let port = json!({"network_id": network_id, "binding:vnic_type": "baremetal"});
+        self.create("port", port)
+    }
+
+    pub fn add_router_interface(&self, router_id: &str, subnet_id: &str) {
+        let path = format!("routers/{router_id}/add_router_interface");
+        self.request("PUT", &path, Some(&json!({"subnet_id": subnet_id})));
+    }
+
     pub fn delete_router(&self, id: &str) {
         self.request("DELETE", &format!("routers/{id}"), None);
     }

@@ -219,6 +219,7 @@ async fn added_row_aborts_evacuation() {
         references: vec![],
         ports: vec![],
         raised: vec![],
+        copies: vec![],
     };
     let error = commit_evacuation(&client, &empty_view, &[], TIMEOUT)
         .await

@@ -43,6 +43,7 @@ mod maintenance;
 mod make_before_break;
 mod misconfiguration;
 mod monitoring;
+mod move_cost;
 mod node_account;
 mod node_ownership;
 mod node_removal;

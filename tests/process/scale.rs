@@ -31,7 +31,7 @@ const WRITE_SAMPLES: usize = 9;
 const MAX_CONCURRENT_REQUESTS: usize = 16;
 
 /// Debug logs would distort the CPU figures.
-const CONTROLLER_ENV: [(&str, &str); 1] = [("RUST_LOG", "info")];
+pub const CONTROLLER_ENV: [(&str, &str); 1] = [("RUST_LOG", "info")];
 
 const LEASE_DURATION: Duration = Duration::from_secs(15);
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(900);
@@ -51,19 +51,19 @@ const IDLE_SETTLE_DELAY: Duration = Duration::from_secs(5);
 const DRAIN_SETTLE_DELAY: Duration = Duration::from_secs(2);
 const IDLE_SAMPLE_PERIOD: Duration = Duration::from_secs(10);
 
-fn node_name(index: usize) -> String {
+pub fn node_name(index: usize) -> String {
     format!("node-{index:05}")
 }
 
 /// Sends the heartbeats of the gateways, which would otherwise count as unreachable. Never returns.
-async fn simulate_heartbeats(kube: KubeApi, namespace: String) {
+pub async fn simulate_heartbeats(kube: KubeApi, namespace: String, gateways: usize) {
     for heartbeat in 1_i64.. {
         let patch = json!({"status": {"heartbeat": heartbeat}});
-        for index in 0..GATEWAYS {
+        for index in 0..gateways {
             let path = OVN_CHASSIS_NODE.path(&namespace, &node_name(index)) + "/status";
             let response = kube.send("PATCH", &path, MERGE_PATCH, Some(&patch));
             response.await.unwrap();
-            tokio::time::sleep(HEARTBEAT_INTERVAL / GATEWAYS as u32).await;
+            tokio::time::sleep(HEARTBEAT_INTERVAL / gateways as u32).await;
         }
     }
 }
@@ -338,7 +338,7 @@ fn measure(nodes: usize, ports: usize) -> Value {
     let pid = world.controllers[0].pid().unwrap();
 
     let registration = measure_registration(&world, nodes);
-    let heartbeats = simulate_heartbeats(world.kube.clone(), world.namespace.clone());
+    let heartbeats = simulate_heartbeats(world.kube.clone(), world.namespace.clone(), GATEWAYS);
     let heartbeat_task = runtime().spawn(heartbeats);
     let transitions_before = count_lease_transitions(&world);
     let status_kb = measure_object_kb(&world);

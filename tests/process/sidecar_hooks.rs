@@ -1,4 +1,4 @@
-//! A gateway's preStop hooks and readiness, with real daemons, the agent and the controller.
+//! A node's preStop hooks and readiness, with real daemons, the agent and the controller.
 
 use std::process::Command;
 
@@ -14,6 +14,8 @@ use test_support::world::{CHASSIS_LABEL, DEFAULT_TIMEOUT};
 use test_support::{logs, poll_until, poll_until_true};
 
 use crate::cli::{assert_command, assert_exit, spawn_in_namespace};
+use crate::cordon::{PARK_ANNOTATION, annotate};
+use crate::failover::report;
 use crate::gateways::{
     bind_port, connect_to_physnet1, has_gateway_flag, patch_spec, wait_for_message,
 };
@@ -164,6 +166,44 @@ fn ports_leave_a_switch_that_does_not_respond() {
     bind_port(&cloud.world, "lr0-p0", OTHER);
     let log = cloud.wait_for_stop(hook);
     assert!(!log.contains("may have stayed"), "{log}");
+}
+
+/// The node would keep sending to the old gateway until its next pod runs.
+#[rstest]
+#[case::pod(&["ovn-controller", "ovs-vswitchd"])]
+#[case::ovn_controller_alone(&["ovn-controller"])]
+fn node_without_ports_stops_after_the_move_of_another(#[case] daemons: &[&str]) {
+    let mut cloud = Cloud::without_northd();
+    cloud.install("chassis");
+    cloud.start_agent();
+    let world = &mut cloud.world;
+    world.add_node("mover", true, true);
+    world.start_agent("mover");
+    world.wait_gateway("mover");
+    world.stop_agent("mover");
+    report(world, "mover", &[]);
+    world.wait_condition("Ready", "True", "AllReady");
+
+    let id = world.recorded_system_id("mover");
+    world.central.seed_chassis(&[&id, OTHER]);
+    world.seed_gateway_ports("lr0", 1, &[(&id, 9), (OTHER, 6)]);
+    bind_port(world, "lr0-p0", &id);
+    annotate(world, "mover", PARK_ANNOTATION, Some("true"));
+    wait_lowered(world, &id);
+
+    let mut hooks = Vec::from_iter(daemons.iter().map(|daemon| cloud.pre_stop(daemon).start()));
+    let lifecycle = || cloud.world.chassis_node(NODE).unwrap()["status"]["lifecycle"].take();
+    poll_until_true("a hook to ask again", DEFAULT_TIMEOUT, || {
+        hooks.iter_mut().for_each(Daemon::assert_running);
+        lifecycle()["stopResponse"]["observedGeneration"].as_i64() > Some(1)
+    });
+    assert_eq!(lifecycle()["phase"], "Active");
+
+    bind_port(&cloud.world, "lr0-p0", OTHER);
+    for hook in &mut hooks {
+        assert!(hook.wait(DEFAULT_TIMEOUT).success(), "{}", hook.log());
+        assert!(!hook.log().contains("may have stayed"), "{}", hook.log());
+    }
 }
 
 #[test]

@@ -903,7 +903,7 @@ spec:
                   portMove:
                     description: |-
                       Set while gateway ports have yet to move from or to the node. While it is `Running` on any
-                      node, rollouts do not replace pods or settings on nodes that are in sync with the Southbound
+                      node, rollouts and preStop hooks leave the nodes alone that are in sync with the Southbound
                       database. `Blocked` means that the move would interrupt traffic.
                     maxLength: 32
                     pattern: ^[A-Za-z0-9]+$
@@ -1193,9 +1193,7 @@ spec:
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               stopRequest:
-                description: |-
-                  Set while the preStop hook of ovs-vswitchd runs on a node with gateway rows. It parks the
-                  node.
+                description: Set while the preStop hook of ovs-vswitchd or ovn-controller runs.
                 properties:
                   generation:
                     description: >-
@@ -1206,6 +1204,15 @@ spec:
                   id:
                     description: Identifies one run of the hook.
                     format: int64
+                    type: integer
+                  keepsPorts:
+                    description: >-
+                      True if the hook only waits for the moves that are running. Otherwise it parks
+                      the node.
+                    type: boolean
+                  secondsLeft:
+                    description: How much longer the hook was going to wait when it sent this generation.
+                    format: int32
                     type: integer
                 required:
                 - generation

@@ -100,6 +100,7 @@ pub fn pod(uid: &str, is_ready: bool, created: i64) -> PodView {
         ready: is_ready,
         unready: (!is_ready).then_some(unready),
         terminating: false,
+        stop_by: None,
         created: Some(time(created)),
         replacement: false,
     }

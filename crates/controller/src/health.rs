@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
-use k8s_openapi::jiff::Timestamp;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use ovn_chassis_api::conditions::node::{
     CONTROLLER_READY, HEALTH, OVS_READY, TUNNELS_READY, UPLINKS_READY, VERSIONS_COMPATIBLE,
 };
@@ -118,8 +118,10 @@ pub struct Assessment {
     /// The node is a gateway whose daemons run, and have no failure other than that they do not
     /// respond. The other gateways have not lost their BFD sessions with it.
     pub is_busy: bool,
-    /// Set while a preStop hook is about to stop its switch.
+    /// Set while a preStop hook has its gateway ports moved, and is about to stop its switch.
     pub stop: Option<StopKind>,
+    /// How much longer a preStop hook can wait, if one is waiting.
+    pub time_until_stop: Option<Duration>,
     /// The node is out of sync because of `ovn-match-northd-version`.
     pub is_paused: bool,
     /// ovs-vswitchd has run on the node since it joined.
@@ -216,6 +218,7 @@ pub fn assess(evidence: Evidence<'_>) -> Assessment {
         is_restarting: false,
         is_busy: false,
         stop: None,
+        time_until_stop: None,
         is_paused: false,
         has_run,
         is_new: !has_run && tunnels.is_some() && absence.is_none(),
@@ -234,6 +237,7 @@ pub fn assess(evidence: Evidence<'_>) -> Assessment {
     assessment.forwards = evidence.forwards();
     assessment.is_busy = evidence.is_busy();
     assessment.stop = evidence.find_stop();
+    assessment.time_until_stop = evidence.find_time_until_stop();
     let pause = node.condition(VERSIONS_COMPATIBLE);
     let pause = pause.filter(|condition| NodeReason::NorthdVersionMismatch.matches(condition));
     assessment.is_paused = pause.is_some();
@@ -393,11 +397,22 @@ impl<'a> Evidence<'a> {
     }
 
     fn find_stop(&self) -> Option<StopKind> {
-        self.chassis_node.stop_request()?;
+        let request = self.chassis_node.stop_request();
+        request.filter(|request| request.moves_ports())?;
         match self.pods().iter().any(|pod| pod.terminating) {
             true => Some(StopKind::Pod),
             false => Some(StopKind::Container),
         }
+    }
+
+    /// The kubelet kills a hook that outlasts the grace period of its pod.
+    fn find_time_until_stop(&self) -> Option<Duration> {
+        let request = self.chassis_node.stop_request();
+        let seconds = request.filter(|_| self.is_stop_delayed())?.seconds_left;
+        let of_hook = seconds.map(|seconds| SignedDuration::from_secs(seconds.into()));
+        let deadlines = self.pods().iter().filter_map(|pod| pod.stop_by);
+        let of_pods = deadlines.map(|deadline| deadline.duration_since(self.now));
+        Some(of_pods.chain(of_hook).min()?.try_into().unwrap_or_default())
     }
 
     /// Whether the preStop hooks keep the daemons running, whatever the state of their pods.

@@ -36,12 +36,14 @@ pub async fn run(
     .await
     .with_context(|| format!("timed out waiting for another preStop hook of {daemon}"))??;
 
-    let mut _request = None;
-    if daemon == Daemon::OvsVswitchd {
-        _request = Some(gateway::move_ports(&pod.node, move_timeout).await);
-    } else if gateway::may_host_ports(&pod.node) {
-        gateway::wait_for_switch(&pod.node).await;
-    }
+    let _request = match daemon {
+        Daemon::OvsVswitchd => Some(gateway::delay_switch(&pod.node, move_timeout).await),
+        Daemon::OvnController => Some(gateway::delay_controller(&pod.node, move_timeout).await),
+        Daemon::OvsdbServer => {
+            gateway::wait_for_switch(&pod.node).await;
+            None
+        }
+    };
 
     // While the holder file is locked, the entrypoint has either started the daemon already, or
     // will see the marker and not start it.

@@ -20,12 +20,17 @@ impl Central {
         }
     }
 
-    /// Creates a router with `ports` gateway ports. Each port gets one `Gateway_Chassis` row per
-    /// `(chassis, priority)`.
+    /// Creates the gateway ports `ROUTER-p0` and so on, each with one `Gateway_Chassis` row per
+    /// `(chassis, priority)`. The first belongs to `router`, and each other to a router of its own.
     pub fn seed_gateway_ports(&self, router: &str, ports: usize, gateways: &[(&str, u32)]) {
-        let mut commands = vec![format!("--may-exist lr-add {router}")];
+        let mut commands = Vec::new();
         for index in 0..ports {
             let port = format!("{router}-p{index}");
+            let router = match index {
+                0 => router.to_owned(),
+                _ => format!("{router}-r{index}"),
+            };
+            commands.push(format!("--may-exist lr-add {router}"));
             let high = index / 250;
             let low = index % 250;
             commands.push(format!(

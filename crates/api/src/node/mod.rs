@@ -606,8 +606,7 @@ pub struct OVNChassisNodeStatus {
     /// The latest `lifecycle.syncGeneration` after which ovn-controller and ovs-vswitchd were idle,
     /// and `probes` was current.
     pub observed_sync_generation: Option<i64>,
-    /// Set while the preStop hook of ovs-vswitchd runs on a node with gateway rows. It parks the
-    /// node.
+    /// Set while the preStop hook of ovs-vswitchd or ovn-controller runs.
     pub stop_request: Option<StopRequest>,
     /// Set with `spec.transferConnections`, if the node may host gateway ports.
     pub transfer_endpoint: Option<TransferEndpoint>,

@@ -37,7 +37,7 @@ pub struct PlacementStatus {
     /// Set while recent failures are remembered.
     pub hold_down: Option<HoldDown>,
     /// Set while gateway ports have yet to move from or to the node. While it is `Running` on any
-    /// node, rollouts do not replace pods or settings on nodes that are in sync with the Southbound
+    /// node, rollouts and preStop hooks leave the nodes alone that are in sync with the Southbound
     /// database. `Blocked` means that the move would interrupt traffic.
     pub port_move: Option<MoveState>,
     /// The chassis that did not claim the ports of the current move, and are skipped as successors.
@@ -97,7 +97,7 @@ pub enum ParkingCause {
     Failure,
     /// The operator restarts the node, or changes its settings.
     Restart,
-    /// `status.stopRequest` is set.
+    /// `status.stopRequest` asks for it.
     Stop,
     /// The node did not claim its ports when they returned.
     FailedReturn,

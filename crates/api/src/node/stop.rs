@@ -1,4 +1,4 @@
-//! The request of a preStop hook to stop a gateway's switch, and the controller's response.
+//! The request of a preStop hook to stop a node's daemons, and the controller's response.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -6,13 +6,26 @@ use serde_with::skip_serializing_none;
 
 use crate::serialization::is_false;
 
-/// A preStop hook asks for the node's gateway ports to be moved.
+/// A preStop hook asks whether it may stop its daemon.
+#[skip_serializing_none]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
 pub struct StopRequest {
     /// Identifies one run of the hook.
     pub id: i64,
     /// Starts at 1. The hook increments it every few seconds, to notice if nobody answers any more.
     pub generation: i64,
+    /// How much longer the hook was going to wait when it sent this generation.
+    pub seconds_left: Option<i32>,
+    /// True if the hook only waits for the moves that are running. Otherwise it parks the node.
+    pub keeps_ports: Option<bool>,
+}
+
+impl StopRequest {
+    /// Whether the node's gateway ports have to leave first.
+    pub fn moves_ports(self) -> bool {
+        self.keeps_ports != Some(true)
+    }
 }
 
 /// The controller's response to a stop request.

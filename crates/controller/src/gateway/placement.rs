@@ -98,7 +98,7 @@ pub fn decide(
         hold_down,
         port_move: port_move.state,
         failed_successors: port_move.failed_successors.clone(),
-        announcements: state.arrivals.update(cloud, node, id, time, &mut requeue),
+        announcements: state.arrivals.update(cloud, id, time, &mut requeue),
         last_transfer: state.port_move.transfer_summary(),
         transfer_checks,
         transfer_failure,
@@ -111,7 +111,7 @@ pub fn decide(
         decision: &port_move,
         is_northd_down: state.port_move.ports.claims.is_northd_down(time),
     };
-    status.stop_response = stop::respond(node, &current);
+    status.stop_response = stop::respond(cloud, node, &current, &mut requeue);
 
     let unmapped = source.outage.iter().flat_map(|outage| &outage.unmapped);
     let withdrawal = || Vec::from_iter(transfers::plan_withdrawal(cloud, chassis_node));

@@ -1,17 +1,23 @@
-//! Tells the preStop hook of a gateway whether to keep waiting for its ports. Pure.
+//! Tells the preStop hook of a node whether to keep waiting. Pure.
 //!
-//! The ports move like those of any parked or drained node. The hook waits only while that move can
-//! still succeed.
+//! The ports of a gateway move like those of any parked or drained node. Its hook waits only while
+//! that move can still succeed. The hook of any node also waits for the moves of others, because
+//! the node would send to the old gateway until its next pod runs.
+
+use std::time::Duration;
 
 use ovn_chassis_api::lists::truncate_text;
-use ovn_chassis_api::{MAX_STATUS_STRING_LENGTH, NodePhase, Role, StopResponse};
+use ovn_chassis_api::{
+    MAX_STATUS_STRING_LENGTH, MoveState, NodePhase, Role, StopRequest, StopResponse,
+};
 
-use super::cloud::AssessedNode;
+use super::cloud::{AssessedNode, Cloud};
 use super::moves::decision::Decision;
 use super::moves::ports::PortStatus;
 use super::moves::preconditions::BatchReadiness;
 use super::plan::failed_successors::find_failure;
 use super::plan::successors::MovePlan;
+use super::wait::{POLL_INTERVAL, Requeue};
 
 /// The state of the move that a hook waits for.
 pub struct Input<'a> {
@@ -30,7 +36,12 @@ enum Advice {
 }
 
 /// Returns the new value of `status.lifecycle.stopResponse`. A stop that was allowed stays allowed.
-pub fn respond(node: &AssessedNode, current: &Input<'_>) -> Option<StopResponse> {
+pub fn respond(
+    cloud: &impl Cloud,
+    node: &AssessedNode,
+    current: &Input<'_>,
+    requeue: &mut Requeue,
+) -> Option<StopResponse> {
     let request = node.chassis_node.stop_request()?;
     let stored = node.chassis_node.stop_response();
     let mut response = stored.cloned().unwrap_or_default();
@@ -38,7 +49,19 @@ pub fn respond(node: &AssessedNode, current: &Input<'_>) -> Option<StopResponse>
         return Some(response);
     }
 
-    let message = match advise(node, current) {
+    // The kubelet would kill the hook before it has saved the flows.
+    let is_late = node.health.time_until_stop == Some(Duration::ZERO);
+    let advice = match advise(node, current) {
+        Advice::Stop(_) if !is_late && would_miss_a_move(cloud, node, current) => Advice::Wait,
+        Advice::Wait | Advice::Unknown(_) if is_late => {
+            Advice::Stop(Some("the pod's grace period is about to end".to_owned()))
+        }
+        advice => advice,
+    };
+    // Neither that time nor the end of another node's move triggers a reconcile.
+    requeue.within(node.health.is_current().then_some(POLL_INTERVAL));
+
+    let message = match advice {
         Advice::Wait => {
             response.observed_generation = request.generation;
             None
@@ -54,9 +77,21 @@ pub fn respond(node: &AssessedNode, current: &Input<'_>) -> Option<StopResponse>
     Some(response)
 }
 
+/// Whether the node follows the Southbound database, and ports are moving. A gateway's own move is
+/// left to [`advise`].
+fn would_miss_a_move(cloud: &impl Cloud, node: &AssessedNode, current: &Input<'_>) -> bool {
+    let is_moving = |other: &AssessedNode| {
+        let is_own = other.name() == node.name() && node.health.stop.is_some();
+        let state = other.chassis_node.lifecycle().placement.port_move;
+        state == Some(MoveState::Running) && !is_own
+    };
+    node.health.in_sync.is_yes() && !current.is_northd_down && cloud.nodes().iter().any(is_moving)
+}
+
 fn advise(node: &AssessedNode, current: &Input<'_>) -> Advice {
     let chassis_node = &node.chassis_node;
-    if !current.has_gateway_rows {
+    let request = chassis_node.stop_request();
+    if !current.has_gateway_rows || !request.is_some_and(StopRequest::moves_ports) {
         return Advice::Stop(None);
     }
     if !node.health.is_current() {

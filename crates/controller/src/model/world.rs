@@ -27,6 +27,7 @@ pub const FOREIGN_CHASSIS: &str = "odd";
 pub const MAX_LAG: i64 = 3;
 const RESTART_SECONDS: i64 = 6;
 const MOVE_TIMEOUT_SECONDS: i64 = 300;
+const HOOK_REPEAT_SECONDS: i64 = 5;
 const HEARTBEAT_SECONDS: i64 = 10;
 /// How long Kubernetes takes to mark the pods of a dead node as not ready.
 const NODE_MONITOR_SECONDS: i64 = 40;
@@ -124,6 +125,8 @@ pub struct Machine {
     pub restarting_since: Option<i64>,
     /// The second in which the preStop hook that is running began.
     stopping_since: Option<i64>,
+    /// For how many seconds that hook waits.
+    pub move_timeout: i64,
     /// The second in which a fault last began or ended.
     pub changed_at: i64,
     /// The last second in which its agent could not report.
@@ -179,6 +182,7 @@ impl Machine {
             faults: BTreeMap::new(),
             restarting_since: None,
             stopping_since: None,
+            move_timeout: MOVE_TIMEOUT_SECONDS,
             changed_at: -100,
             unreachable_at: -100,
             out_of_sync_at: -100,
@@ -294,10 +298,12 @@ impl Machine {
         let mut response = self.chassis_node.stop_response().into_iter();
         let is_allowed = response.any(|response| response.id == since && response.allowed);
         let has_failed = !self.can_report() || self.restarting_since.is_some();
-        if is_allowed || has_failed || second >= since + MOVE_TIMEOUT_SECONDS {
+        if is_allowed || has_failed || second >= since + self.move_timeout {
             self.stopping_since = None;
             self.restarting_since.get_or_insert(second);
             self.touch(second);
+        } else if (second - since) % HOOK_REPEAT_SECONDS == 0 {
+            self.report_at.get_or_insert(second + self.lag);
         }
     }
 
@@ -421,9 +427,13 @@ impl Machine {
             state,
         });
         let reporter = self.pods[0].uid.clone();
-        let stop_request = self
-            .stopping_since
-            .map(|id| StopRequest { id, generation: 1 });
+        let has_rows = self.chassis_node.lifecycle().placement.has_gateway_rows;
+        let stop_request = self.stopping_since.map(|id| StopRequest {
+            id,
+            generation: 1,
+            seconds_left: (id + self.move_timeout - second).try_into().ok(),
+            keeps_ports: Some(!has_rows),
+        });
 
         let status = self.status();
         status.stop_request = stop_request;

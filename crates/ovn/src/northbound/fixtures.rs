@@ -65,6 +65,7 @@ fn from_ports(ports: Vec<GatewayPort>) -> GatewayView {
         references: vec![],
         ports,
         raised,
+        copies: vec![],
     }
 }
 
@@ -75,7 +76,11 @@ pub fn apply(view: &mut GatewayView, steps: &[Step]) {
     let ports = view.ports.iter().map(|port| {
         let candidates = port.candidates.iter();
         let candidates = candidates.map(|old| rows.get(&old.row).copied().unwrap_or(old));
-        GatewayPort::new(port.uuid, port.name.clone(), candidates.cloned().collect())
+        let sorted = GatewayPort::new(port.uuid, String::new(), candidates.cloned().collect());
+        GatewayPort {
+            candidates: sorted.candidates,
+            ..port.clone()
+        }
     });
     *view = from_ports(ports.collect());
 }

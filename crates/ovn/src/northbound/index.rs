@@ -2,6 +2,8 @@
 //!
 //! It is updated row by row, so the cost of a change does not depend on the number of ports.
 
+mod copies;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use ovn_chassis_api::ids::SystemId;
@@ -23,6 +25,8 @@ struct Parent {
     /// It is a router port that connects directly to another router.
     has_peer: bool,
     children: Vec<Uuid>,
+    /// `external_ids:neutron:router_id` of a group.
+    router_id: Option<String>,
 }
 
 /// Maps chassis to their gateway rows, and those rows to groups and ports.
@@ -39,6 +43,10 @@ pub struct GatewayIndex {
     /// Maps a candidate row or group to the ports and groups that reference it.
     referenced_by: Links<Uuid, Uuid>,
     ports_by_name: Links<String, Uuid>,
+    /// By [`Parent::router_id`].
+    groups_by_router: Links<String, Uuid>,
+    /// The chassis that are lowered in each group, although its router has them restored.
+    stale_copies: Links<Uuid, SystemId>,
     topology: Topology,
 }
 
@@ -66,15 +74,17 @@ impl Index for GatewayIndex {
         let mut switch_ports = where_any_set(&switch_port, &["ha_chassis_group"]);
         let connections = ["localnet", "router"].map(|kind| Condition::equals("type", kind));
         switch_ports.any_of.extend(connections);
-        let datapaths = MonitorRequest::columns(&["ports"]);
+        let routers = MonitorRequest::columns(&["name", "ports", "options"]);
+        let switches = MonitorRequest::columns(&["ports"]);
 
         BTreeMap::from([
-            ("Logical_Switch".to_owned(), datapaths),
+            ("Logical_Router".to_owned(), routers),
+            ("Logical_Switch".to_owned(), switches),
             ("Gateway_Chassis".to_owned(), candidates.clone()),
             ("HA_Chassis".to_owned(), candidates),
             (
                 "HA_Chassis_Group".to_owned(),
-                MonitorRequest::columns(&["ha_chassis"]),
+                MonitorRequest::columns(&["ha_chassis", "external_ids"]),
             ),
             (
                 "Logical_Router_Port".to_owned(),
@@ -90,6 +100,7 @@ impl Index for GatewayIndex {
         } else {
             self.replace(change, affected);
         }
+        self.update_stale_copies(change.uuid);
     }
 
     fn set(
@@ -163,6 +174,9 @@ impl GatewayIndex {
         }
         if let Some(name) = &parent.port {
             set_link(&mut self.ports_by_name, name.clone(), uuid, present);
+        }
+        if let Some(id) = &parent.router_id {
+            set_link(&mut self.groups_by_router, id.clone(), uuid, present);
         }
         set_entry(&mut self.parents, uuid, parent, present);
         self.count_peers(&[uuid], 1);
@@ -247,6 +261,12 @@ impl GatewayIndex {
         linked(&self.ports_by_name, name).find_map(|uuid| self.port(*uuid))
     }
 
+    /// Whether the addresses of the named router port may be announced. Its router and its switch
+    /// port can each decline that.
+    pub fn is_announced(&self, name: &str) -> bool {
+        linked(&self.ports_by_name, name).any(|port| self.topology.is_announced(*port, name))
+    }
+
     /// The candidate chassis of the named gateway port.
     pub fn candidates_of(&self, port: &str) -> BTreeSet<SystemId> {
         self.rows_of(port).map(|row| row.chassis.clone()).collect()
@@ -292,7 +312,9 @@ impl GatewayIndex {
 
     /// Whether the chassis' priority was lowered and has not been restored.
     pub fn is_lowered(&self, chassis: &SystemId) -> bool {
-        self.lowered.contains_key(chassis) || self.raised_for.contains_key(chassis)
+        self.lowered.contains_key(chassis)
+            || self.raised_for.contains_key(chassis)
+            || self.stale_copies.values().any(|all| all.contains(chassis))
     }
 
     /// Takes a snapshot of the ports that list the chassis as a candidate, plus `extra_ports`.
@@ -313,12 +335,9 @@ impl GatewayIndex {
             parents.extend(linked(&self.ports_by_name, name));
         }
 
-        let mut ports: Vec<GatewayPort> = parents
-            .into_iter()
-            .filter_map(|uuid| self.port(uuid))
-            .collect();
-        ports.sort_by(|a, b| a.name.cmp(&b.name));
-        ports.sort_by_cached_key(|port| !self.is_router_port(port.uuid));
+        let mut ports = Vec::from_iter(parents.iter().filter_map(|uuid| self.port(*uuid)));
+        ports.sort_by(|a, b| (a.is_external, &a.name).cmp(&(b.is_external, &b.name)));
+        let copies = parents.iter().filter_map(|uuid| self.find_copy(*uuid));
 
         let raised = self.linked_rows(&self.raised_for, chassis);
         GatewayView {
@@ -327,6 +346,7 @@ impl GatewayIndex {
             references,
             ports,
             raised: raised.cloned().collect(),
+            copies: copies.collect(),
         }
     }
 
@@ -345,15 +365,23 @@ impl GatewayIndex {
 
     /// Returns `None` if `uuid` is a group or unknown.
     fn port(&self, uuid: Uuid) -> Option<GatewayPort> {
-        let name = self.parents.get(&uuid)?.port.clone()?;
-        let segments = match self.is_router_port(uuid) {
-            true => self.topology.routed(&name).cloned().collect(),
-            false => self.topology.switched(uuid).cloned().collect(),
-        };
-        Some(GatewayPort {
-            segments,
-            ..GatewayPort::new(uuid, name, self.candidates(uuid).cloned().collect())
-        })
+        let parent = self.parents.get(&uuid)?;
+        let rows = self.candidates(uuid).cloned();
+        let mut port = GatewayPort::new(uuid, parent.port.clone()?, rows.collect());
+
+        if parent.is_router_port {
+            port.segments
+                .extend(self.topology.routed(&port.name).cloned());
+            port.router = self.topology.owner_of(uuid);
+        } else {
+            port.segments.extend(self.topology.switched(uuid).cloned());
+            port.router = parent
+                .children
+                .first()
+                .and_then(|group| self.linked_router(*group));
+            port.is_external = true;
+        }
+        Some(port)
     }
 }
 
@@ -380,6 +408,9 @@ fn parse_parent(table: &str, row: &Row) -> Result<Parent, ValueError> {
             is_router_port: false,
             has_peer: false,
             children: row.uuids("ha_chassis")?,
+            router_id: row
+                .map_entry("external_ids", "neutron:router_id")?
+                .map(str::to_owned),
         });
     }
 
@@ -395,6 +426,7 @@ fn parse_parent(table: &str, row: &Row) -> Result<Parent, ValueError> {
         is_router_port,
         has_peer: is_router_port && row.optional_text("peer")?.is_some(),
         children,
+        router_id: None,
     })
 }
 

@@ -4,13 +4,16 @@
 pub mod fixtures;
 pub mod index;
 mod pins;
+mod plan;
 pub mod priority;
+mod routers;
 mod topology;
 pub mod view;
 
 pub use index::GatewayIndex;
 pub use pins::fetch_pins;
-pub use priority::{Step, commit_steps, plan_lowering, plan_restoration};
+pub use plan::{find_overtaking, plan_lowering, plan_restoration};
+pub use priority::{Step, commit_steps};
 pub use topology::{Localnet, Topology};
 pub use view::{Candidate, GatewayPort, GatewayView};
 

@@ -1,23 +1,16 @@
-//! Moves gateway ports off a chassis by lowering its priority, and back by restoring it.
+//! Lowers, raises and restores the priority of a gateway row.
 //!
 //! Unlike a deleted row, a lowered one keeps the BFD sessions up and can be undone. Each change
 //! records the earlier priority as a marker in the row's `external_ids`, so any controller instance
 //! can restore it.
-//!
-//! The chassis gets the minimum priority. The successor is raised if necessary, so that it outranks
-//! both the chassis and any ineligible candidate (one that lacks the port's physical network or is
-//! about to go down itself).
-//!
-//! A plan is a list of independent [`Step`]s, which the caller may commit in any number of
-//! transactions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ovn_chassis_api::ids::SystemId;
-use ovn_chassis_ovsdb::{Client, Condition, Datum, Mutation, Operation, Row, Uuid, ValueError};
+use ovn_chassis_ovsdb::{Client, Condition, Datum, Mutation, Operation, Row, ValueError};
 
-use super::view::{CANDIDATE_TABLES, Candidate, GatewayPort, GatewayView, Markers, Raise};
+use super::view::{CANDIDATE_TABLES, Candidate, GatewayView, Markers, Raise};
 use crate::{OvnError, commit};
 
 /// The `external_ids` key that holds the original priority of a lowered row.
@@ -29,7 +22,7 @@ pub const RAISED_KEY: &str = "ovn-chassis-raised";
 
 /// The lowest `priority` that the Northbound schema allows.
 pub const MIN_PRIORITY: i64 = 0;
-const MAX_PRIORITY: i64 = 32767;
+pub(super) const MAX_PRIORITY: i64 = 32767;
 
 impl Markers {
     /// Parses the markers of a row. Values that this module would not write are ignored.
@@ -91,13 +84,19 @@ impl Candidate {
         self.raised_from() == Some(MIN_PRIORITY)
     }
 
+    /// The priority that the row would have if it had not been lowered or raised.
+    pub(super) fn usual_priority(&self) -> i64 {
+        let earlier = self.markers.original.or(self.raised_from());
+        earlier.unwrap_or(self.priority)
+    }
+
     /// The earlier priority, if the current one is the result of raising the row.
     fn raised_from(&self) -> Option<i64> {
         let raise = self.markers.raise.as_ref()?;
         (raise.to == self.priority).then_some(raise.from)
     }
 
-    fn lowered(&self) -> Self {
+    pub(super) fn lowered(&self) -> Self {
         let mut row = self.clone();
         if self.is_raised_from_minimum() {
             // This undoes the raise. The row may have been lowered before that.
@@ -110,7 +109,7 @@ impl Candidate {
         row
     }
 
-    fn raised(&self, to: i64, on_behalf_of: &SystemId) -> Self {
+    pub(super) fn raised(&self, to: i64, on_behalf_of: &SystemId) -> Self {
         let mut row = self.clone();
         if to > self.priority {
             row.priority = to;
@@ -125,7 +124,7 @@ impl Candidate {
 
     /// Returns the row without the changes that were made for `chassis`. A priority that another
     /// client has set since is preserved, but the markers are removed in either case.
-    fn restored(&self, chassis: &SystemId) -> Self {
+    pub(super) fn restored(&self, chassis: &SystemId) -> Self {
         let mut row = self.clone();
         let markers = &mut row.markers;
 
@@ -152,15 +151,6 @@ impl Candidate {
             }
         }
         row
-    }
-}
-
-impl GatewayPort {
-    /// Whether `chassis` has the highest priority, or had it until it was lowered.
-    pub fn has_primary(&self, chassis: &SystemId) -> bool {
-        let rows = self.effective().into_iter();
-        let best = rows.max_by_key(|row| (row.restored(chassis).priority, &row.chassis));
-        best.is_some_and(|row| row.chassis == *chassis)
     }
 }
 
@@ -203,177 +193,23 @@ impl Change {
     }
 }
 
-/// The changes to one list of candidates. All ports that share the list move together.
+/// The changes for one router, or for one list of candidates that several share.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Step {
     /// The ports that OVN will bind to another chassis. Empty if no traffic moves.
     pub ports: Vec<String>,
+    /// The number of routers that those belong to.
+    pub routers: usize,
     pub changes: Vec<Change>,
 }
 
-/// Drops the steps that change nothing, and sorts the others like the ports of the view.
-fn sort_steps(view: &GatewayView, steps: impl IntoIterator<Item = Step>) -> Vec<Step> {
-    let names = view.ports.iter().map(|port| &port.name);
-    let positions: BTreeMap<_, usize> = names.zip(0..).collect();
-
-    let mut steps = Vec::from_iter(steps);
-    steps.retain(|step| step.changes.iter().any(Change::is_effective));
-    steps.sort_by_key(|step| positions.get(step.ports.first()?).copied());
-    steps
-}
-
-/// Plans the priority changes that move gateway ports off a chassis. A row keeps its priority if
-/// one of its ports has no eligible successor.
-///
-/// A row that was lowered changes again only for a port that the chassis hosts, even if another
-/// chassis has raised it since. Two parked chassis would otherwise keep undoing each other's
-/// changes.
-///
-/// `is_eligible` returns whether a candidate may host a port, or `None` if the candidate is not
-/// registered, in which case OVN ignores it. `is_bound_here` returns whether the chassis currently
-/// hosts a port.
-pub fn plan_lowering(
-    view: &GatewayView,
-    is_eligible: impl Fn(&GatewayPort, &Candidate) -> Option<bool>,
-    is_bound_here: impl Fn(&GatewayPort) -> bool,
-) -> Vec<Step> {
-    let chassis = &view.chassis;
-    // By the chassis' row. `None` if the row has to keep its priority.
-    let mut steps: BTreeMap<Uuid, Option<Step>> = BTreeMap::new();
-
-    for port in &view.ports {
-        let effective = port.effective();
-        for list in port.candidate_lists() {
-            let moves_port = list == effective && is_bound_here(port);
-            let (own, others): (Vec<_>, Vec<_>) = list
-                .into_iter()
-                .partition(|candidate| candidate.chassis == *chassis);
-            let Some(first) = own.first() else {
-                continue;
-            };
-            if (first.is_lowered() || first.is_raised_from_minimum()) && !is_bound_here(port) {
-                continue;
-            }
-
-            let mut eligible = Vec::new();
-            let mut ineligible = Vec::new();
-            for candidate in others {
-                match is_eligible(port, candidate) {
-                    Some(true) => eligible.push(candidate),
-                    Some(false) => ineligible.push(candidate),
-                    None => {}
-                }
-            }
-            let Some(successor) = eligible.first() else {
-                steps.insert(first.row, None);
-                continue;
-            };
-
-            let Some(step) = steps.entry(first.row).or_insert(Some(Step::default())) else {
-                continue;
-            };
-            let required = required_priority(first, &ineligible, is_bound_here(port));
-            step.add(successor, successor.raised(required, chassis));
-            for row in own {
-                step.add(row, row.lowered());
-            }
-            if moves_port {
-                step.ports.push(port.name.clone());
-            }
+impl From<Change> for Step {
+    fn from(change: Change) -> Self {
+        Self {
+            changes: vec![change],
+            ..Self::default()
         }
     }
-    sort_steps(view, steps.into_values().flatten())
-}
-
-impl Step {
-    /// Adds a change. Several ports can share a row, so the highest priority wins.
-    fn add(&mut self, old: &Candidate, new: Candidate) {
-        match self.changes.iter_mut().find(|c| c.old.row == old.row) {
-            Some(change) if new.priority > change.new.priority => change.new = new,
-            Some(_) => {}
-            None => {
-                let old = old.clone();
-                self.changes.push(Change { old, new });
-            }
-        }
-    }
-}
-
-/// The priority that a successor needs to outrank the lowered chassis and the `ineligible`
-/// candidates, which are sorted by descending priority.
-///
-/// If the port is bound elsewhere, candidates above the chassis are ignored: one of them may be
-/// hosting the port and should keep it.
-fn required_priority(own: &Candidate, ineligible: &[&Candidate], is_bound_here: bool) -> i64 {
-    let to_outrank = ineligible
-        .iter()
-        .map(|candidate| candidate.priority)
-        .find(|priority| is_bound_here || *priority <= own.priority)
-        .unwrap_or(MIN_PRIORITY);
-
-    to_outrank.saturating_add(1).min(MAX_PRIORITY)
-}
-
-/// Plans the reversal of all changes that [`plan_lowering`] has made for a chassis.
-///
-/// `returns` tells whether a port is going to move, given its effective candidates as they are and
-/// as they will be. Its step then includes the rows from [`find_overtaking`].
-pub fn plan_restoration(
-    view: &GatewayView,
-    returns: impl Fn(&GatewayPort, &[Change]) -> bool,
-) -> Vec<Step> {
-    let chassis = &view.chassis;
-    let restore = |row: &Candidate| Change {
-        old: row.clone(),
-        new: row.restored(chassis),
-    };
-    let rows = view.own.iter().chain(&view.raised);
-    let mut remaining: BTreeMap<_, _> = rows.map(|row| (row.row, row)).collect();
-    // By the chassis' row.
-    let mut steps: BTreeMap<Uuid, Step> = BTreeMap::new();
-
-    for port in &view.ports {
-        let list = port.effective();
-        let Some(own) = list.iter().find(|row| row.chassis == *chassis) else {
-            continue;
-        };
-        let step = steps.entry(own.row).or_default();
-        let rows = list.iter().filter_map(|row| remaining.remove(&row.row));
-        step.changes.extend(rows.map(restore));
-
-        let changes: Vec<_> = list.into_iter().map(restore).collect();
-        if returns(port, &changes) {
-            step.ports.push(port.name.clone());
-            for change in find_overtaking(&changes, chassis) {
-                step.add(&change.old, change.new.clone());
-            }
-        }
-    }
-
-    let others = remaining.into_values().map(|row| Step {
-        ports: Vec::new(),
-        changes: vec![restore(row)],
-    });
-    sort_steps(view, steps.into_values().chain(others))
-}
-
-/// Returns the candidates that may get a port instead of `chassis` when its restoration undoes the
-/// raise of the port's first candidate. `changes` has all of them, by descending priority.
-pub fn find_overtaking<'a>(changes: &'a [Change], chassis: &SystemId) -> Vec<&'a Change> {
-    let Some((first, others)) = changes.split_first() else {
-        return Vec::new();
-    };
-    if first.new.priority >= first.old.priority {
-        return Vec::new();
-    }
-
-    let is_own = |change: &&Change| change.new.chassis == *chassis;
-    let (own, mut others): (Vec<_>, Vec<_>) = others.iter().partition(is_own);
-    others.retain(|other| {
-        let mut rivals = own.iter().chain([&first]);
-        rivals.all(|rival| other.new.priority >= rival.new.priority)
-    });
-    others
 }
 
 /// Builds the transaction for `steps`. A concurrent change to any of their rows aborts it.
@@ -448,4 +284,42 @@ pub(super) fn plan_marker_removal(chassis: &SystemId) -> [Operation; 2] {
 }
 
 #[cfg(test)]
-mod tests;
+mod tests {
+    use rstest::rstest;
+
+    use super::*;
+
+    #[rstest]
+    #[case::valid("9", Some(9))]
+    #[case::word("high", None)]
+    #[case::minimum("0", None)]
+    #[case::negative("-3", None)]
+    #[case::leading_zero("09", None)]
+    #[case::out_of_range("32768", None)]
+    fn ignores_foreign_markers(#[case] text: &str, #[case] original: Option<i64>) {
+        let entries = [
+            (ORIGINAL_PRIORITY_KEY, text),
+            (RAISED_KEY, text),
+            (RAISED_FOR_KEY, "gw1"),
+        ];
+        let row = Row::new().with("external_ids", Datum::map(entries));
+        let raise = None;
+        assert_eq!(Markers::parse(&row).unwrap(), Markers { original, raise });
+    }
+
+    #[test]
+    fn reads_the_markers_of_each_release() {
+        for stored in test_support::releases::stored("gateway-chassis.json") {
+            let mut markers = Vec::new();
+            for row in stored.json().as_array().unwrap() {
+                let row = Row::parse(row.clone()).unwrap();
+                let parsed = Markers::parse(&row).unwrap();
+                assert_eq!(Some(&parsed.to_datum()), row.get("external_ids"));
+                markers.push(parsed);
+            }
+
+            assert!(markers.iter().any(|row| row.original == Some(30)));
+            assert!(markers.iter().any(|row| row.raise.is_some()));
+        }
+    }
+}

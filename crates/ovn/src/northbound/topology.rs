@@ -23,8 +23,15 @@ pub struct Localnet {
 #[derive(Debug, Clone)]
 struct Attachment {
     port: Uuid,
-    /// It lacks `options:disable_garp_rarp`.
-    is_announced: bool,
+    /// It has `options:disable_garp_rarp`.
+    is_silent: bool,
+}
+
+/// A router of Neutron.
+#[derive(Debug, Clone)]
+struct Router {
+    id: String,
+    ports: Vec<Uuid>,
 }
 
 #[derive(Debug, Default)]
@@ -35,6 +42,10 @@ pub struct Topology {
     localnets_by_switch: Links<Uuid, Uuid>,
     /// By the name of the connected router port.
     attachments: BTreeMap<String, Attachment>,
+    routers: BTreeMap<Uuid, Router>,
+    routers_by_id: Links<String, Uuid>,
+    /// The routers that have `options:disable_garp_rarp`.
+    silent_routers: BTreeSet<Uuid>,
 }
 
 impl Topology {
@@ -47,6 +58,30 @@ impl Topology {
         });
         for port in old.symmetric_difference(&new) {
             self.set_owner(*port, change.uuid, new.contains(port));
+        }
+
+        if &*change.table == "Logical_Router" {
+            self.update_router(change, new);
+        }
+    }
+
+    fn update_router(&mut self, change: &Change, ports: BTreeSet<Uuid>) {
+        match change.new.as_deref().is_some_and(is_silent) {
+            true => self.silent_routers.insert(change.uuid),
+            false => self.silent_routers.remove(&change.uuid),
+        };
+
+        if let Some(old) = self.routers.remove(&change.uuid) {
+            set_link(&mut self.routers_by_id, old.id, change.uuid, false);
+        }
+        let name = change.new.as_ref().and_then(|row| row.text("name").ok());
+        if let Some(id) = name.and_then(|name| name.strip_prefix("neutron-")) {
+            set_link(&mut self.routers_by_id, id.to_owned(), change.uuid, true);
+            let router = Router {
+                id: id.to_owned(),
+                ports: ports.into_iter().collect(),
+            };
+            self.routers.insert(change.uuid, router);
         }
     }
 
@@ -95,8 +130,8 @@ impl Topology {
         // The port that replaces this one may have been added already.
         let is_current = |known: &Attachment| known.port == port;
         if present || self.attachments.get(name).is_some_and(is_current) {
-            let is_announced = row.map_entry("options", "disable_garp_rarp")? != Some("true");
-            let attachment = Attachment { port, is_announced };
+            let is_silent = is_silent(row);
+            let attachment = Attachment { port, is_silent };
             set_entry(&mut self.attachments, name.to_owned(), attachment, present);
         }
         Ok(Some(name))
@@ -105,6 +140,21 @@ impl Topology {
     /// The switch or router of a port.
     pub(super) fn owner_of(&self, port: Uuid) -> Option<Uuid> {
         self.owners.get(&port).copied()
+    }
+
+    /// The router that has this ID in Neutron.
+    pub(super) fn find_router(&self, id: &str) -> Option<Uuid> {
+        linked(&self.routers_by_id, id).next().copied()
+    }
+
+    /// Neutron's ID of a router.
+    pub(super) fn router_id(&self, router: Uuid) -> Option<&String> {
+        Some(&self.routers.get(&router)?.id)
+    }
+
+    /// The ports of a router of Neutron.
+    pub(super) fn ports_of_router(&self, router: Uuid) -> &[Uuid] {
+        self.routers.get(&router).map_or(&[], |known| &known.ports)
     }
 
     /// The `localnet` ports on the switch of a switch port. A routed provider network has one for
@@ -126,9 +176,19 @@ impl Topology {
         self.attachments.keys()
     }
 
-    /// Whether the addresses of the named router port may be announced.
-    pub fn is_announced(&self, port: &str) -> bool {
-        let attachment = self.attachments.get(port);
-        attachment.is_some_and(|attachment| attachment.is_announced)
+    /// Whether the addresses of a router port may be announced.
+    pub(super) fn is_announced(&self, port: Uuid, name: &str) -> bool {
+        let router = self.owner_of(port);
+        self.attachments
+            .get(name)
+            .is_some_and(|peer| !peer.is_silent)
+            && router.is_none_or(|router| !self.silent_routers.contains(&router))
     }
+}
+
+fn is_silent(row: &Row) -> bool {
+    matches!(
+        row.map_entry("options", "disable_garp_rarp"),
+        Ok(Some("true"))
+    )
 }

@@ -68,6 +68,9 @@ pub struct GatewayPort {
     pub candidates: Vec<Candidate>,
     /// The `localnet` ports of the switch that it belongs or connects to.
     pub segments: Vec<Arc<Localnet>>,
+    /// The `Logical_Router` row that it belongs to, or whose priorities its group is a copy of.
+    pub router: Option<Uuid>,
+    pub is_external: bool,
 }
 
 impl GatewayPort {
@@ -84,6 +87,8 @@ impl GatewayPort {
             name,
             candidates,
             segments: Vec::new(),
+            router: None,
+            is_external: false,
         }
     }
 
@@ -126,6 +131,17 @@ impl GatewayPort {
     }
 }
 
+/// The HA chassis group of a network, into which Neutron copies the priorities of its router. It
+/// does that at any time, also during a move, and leaves out our markers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GroupCopy {
+    pub router: Uuid,
+    /// Whether any external port uses it.
+    pub has_ports: bool,
+    /// Each row, with the router's row for the same chassis.
+    pub rows: Vec<(Candidate, Candidate)>,
+}
+
 /// The gateway configuration that involves one chassis.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GatewayView {
@@ -135,11 +151,12 @@ pub struct GatewayView {
     /// The ports and groups that refer to these rows.
     pub references: Vec<(Uuid, Candidate)>,
     /// The ports that list the chassis as a candidate or were requested by name, in the order in
-    /// which they move: router ports, then external ports, each by name. An external port has few
-    /// flows, so a batch size that suits those would be too large for routers.
+    /// which they move: router ports, then external ports, each by name.
     pub ports: Vec<GatewayPort>,
     /// The rows that were raised to take ports from the chassis.
     pub raised: Vec<Candidate>,
+    /// The copies of a router's priorities that list the chassis.
+    pub copies: Vec<GroupCopy>,
 }
 
 impl GatewayView {

@@ -42,6 +42,8 @@ pub struct PodView {
     pub unready: Option<Unready>,
     /// The pod has a deletion timestamp.
     pub terminating: bool,
+    /// When its daemons have to begin their stop, if it is terminating.
+    pub stop_by: Option<Timestamp>,
     pub created: Option<Timestamp>,
     /// See [`is_replacement`].
     pub replacement: bool,
@@ -61,6 +63,7 @@ impl PodView {
             ready: is_ready(pod),
             unready: Unready::from_pod(pod),
             terminating: is_terminating(pod),
+            stop_by: find_stop_deadline(pod),
             created: pod.metadata.creation_timestamp.as_ref().map(|time| time.0),
             replacement: is_replacement(pod),
         }
@@ -70,6 +73,14 @@ impl PodView {
     pub fn is_ovs(&self) -> bool {
         self.component == COMPONENT_OVS
     }
+}
+
+/// The deletion timestamp is the end of the grace period. A sixth of that is left for the stop
+/// itself, as with the default timeouts.
+fn find_stop_deadline(pod: &Pod) -> Option<Timestamp> {
+    let end = pod.metadata.deletion_timestamp.as_ref()?.0;
+    let grace_period = SignedDuration::from_secs(pod.metadata.deletion_grace_period_seconds?);
+    end.checked_sub(grace_period / 6).ok()
 }
 
 /// Whether a pod with our name label belongs to one of the two DaemonSets.

@@ -143,7 +143,6 @@ impl Move {
             self.preconditions = Preconditions::default();
         }
         decision.moved_ports = self.count_moved_ports(input, direction);
-        self.ports.primary_ports = plan::read_primary_ports(cloud, id)?;
 
         let bindings = Bindings::read(cloud, id);
         let now = input.now.monotonic;
@@ -160,6 +159,7 @@ impl Move {
                     keeps_rows: chassis_node.keeps_rows(),
                     is_lowered: cloud.northbound(|index| index.is_lowered(id))?,
                     is_lost: input.is_lost,
+                    time_left: input.time_left(),
                 };
                 decision.progress = self.ports.update_move(leaving, &bindings, now);
                 None
@@ -235,9 +235,11 @@ impl Move {
         };
         decision.readiness = match loss {
             Some(loss) => BatchReadiness::Blocked(loss),
-            None => self
-                .preconditions
-                .check(cloud, input.node, recipients, batch, now),
+            None => {
+                let may_wait = !progress.is_out_of_time;
+                self.preconditions
+                    .check(cloud, input.node, recipients, batch, may_wait, now)
+            }
         };
         decision.state = Some(MoveState::Running);
         match &decision.readiness {
@@ -246,8 +248,12 @@ impl Move {
                 decision.needs_request.extend(ids.iter().cloned())
             }
             BatchReadiness::Busy(_, time_left) => decision.requeue.within(*time_left),
-            BatchReadiness::Restarts(_) => decision.requeue.within(POLL_INTERVAL),
+            BatchReadiness::Restarts(_) => {
+                self.ports.pace.interrupt();
+                decision.requeue.within(POLL_INTERVAL);
+            }
             BatchReadiness::Blocked(_) => {
+                self.ports.pace.interrupt();
                 self.preconditions.interrupt();
                 decision.state = Some(MoveState::Blocked);
                 decision.requeue.within(SLOW_POLL_INTERVAL);
@@ -261,6 +267,7 @@ impl Move {
             id: input.id,
             is_enabled: input.node.chassis.transfers_connections(),
             can_wait: input.can_wait_for_connections(),
+            time_until_stop: input.time_left(),
             readiness: &decision.readiness,
             now: input.now,
         };
@@ -411,6 +418,12 @@ impl<C: Cloud> Input<'_, C> {
         if is_needless && !progress.is_in_transit {
             progress.status = PortStatus::Vacated;
         }
+    }
+
+    /// The time until the node's daemons stop, if its ports have to leave before that.
+    fn time_left(&self) -> Option<Duration> {
+        let health = &self.node.health;
+        health.stop.and(health.time_until_stop)
     }
 
     fn stored_state(&self) -> Option<MoveState> {

@@ -2,7 +2,7 @@
 //! changes that are due.
 //!
 //! 1. Ports that are down move at once: those that a failure has cut off, and the unbound ones.
-//! 2. Ports that carry traffic move in batches (see [`batches`] and [`super::preconditions`]).
+//! 2. Ports that carry traffic move in batches (see [`Pace`] and [`super::preconditions`]).
 //! 3. Rows that move no port change last. ovn-controller processes these too, which would delay a
 //!    batch.
 //!
@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use ovn_chassis_ovn::northbound::Step;
 
-use super::batches;
+use super::batches::{Pace, count_routers};
 use super::claims::{Bindings, ClaimStatus, Claims};
 use super::transaction::{Direction, Transaction};
 use crate::gateway::plan::successors::{MovePlan, ReturnPlan};
@@ -55,6 +55,8 @@ pub struct Leaving<'a> {
     pub is_lowered: bool,
     /// The node is being removed and does not respond, so all ports move at once.
     pub is_lost: bool,
+    /// The time until its daemons stop, if they are going to.
+    pub time_left: Option<Duration>,
 }
 
 /// How far a move has come.
@@ -62,6 +64,8 @@ pub struct Leaving<'a> {
 pub struct Progress {
     pub status: PortStatus,
     pub transaction: Option<Transaction>,
+    /// That is a batch which cannot wait, because the node is about to stop.
+    pub is_out_of_time: bool,
     /// The ports that have yet to move or arrive.
     pub remaining: Vec<String>,
     /// Ports are on their way, and not overdue.
@@ -98,10 +102,8 @@ impl Progress {
 pub struct PortTracker {
     direction: Direction,
     ports: BTreeSet<String>,
-    /// See [`crate::gateway::plan::read_primary_ports`]. They count for the size of the batches.
-    pub primary_ports: BTreeSet<String>,
-    /// If this is false, the next batch has a single port again, as after an undo or a failover.
-    last_commit_was_batch: bool,
+    /// This starts anew after any other transaction, such as an undo or a failover.
+    pub pace: Pace,
     pub claims: Claims,
     /// Since when no port that has to move away has been bound to the node.
     vacated_since: Option<Instant>,
@@ -124,7 +126,7 @@ impl PortTracker {
 
     /// Ends the move. Ports that find a successor later start a new one.
     pub fn end(&mut self) {
-        self.last_commit_was_batch = false;
+        self.pace = Pace::default();
     }
 
     /// Discards the move.
@@ -157,7 +159,8 @@ impl PortTracker {
         let lowers_all_rows = input.keeps_rows && (input.is_lowered || plan.would_fail_back);
         let steps = plan.lowering.iter();
         let steps = steps.filter(|step| lowers_all_rows || !step.ports.is_empty());
-        let (mut progress, is_ready) = self.choose_steps(steps, &plan.in_transit, bindings, now);
+        let (mut progress, is_ready) =
+            self.choose_steps(steps, &plan.in_transit, bindings, input.time_left, now);
 
         if input.is_lost {
             progress.transaction = Transaction::at_once(Direction::Away, &plan.lowering);
@@ -206,7 +209,8 @@ impl PortTracker {
         self.ports.extend(&plan.absent & &bindings.unbound);
         let in_transit = &plan.absent & &self.ports;
         let steps = plan.restoration.iter();
-        let (mut progress, is_ready) = self.choose_steps(steps.clone(), &in_transit, bindings, now);
+        let (mut progress, is_ready) =
+            self.choose_steps(steps.clone(), &in_transit, bindings, None, now);
 
         progress.status = if is_ready && plan.restoration.is_empty() {
             PortStatus::Returned
@@ -224,6 +228,7 @@ impl PortTracker {
         steps: impl Iterator<Item = &'a Step> + Clone,
         in_transit: &BTreeSet<String>,
         bindings: &Bindings,
+        time_left: Option<Duration>,
         now: Instant,
     ) -> (Progress, bool) {
         let direction = self.direction;
@@ -252,10 +257,11 @@ impl PortTracker {
                 progress.transaction = Transaction::at_once(direction, steps);
             }
             ClaimStatus::Complete => {
-                let size = self.batch_size(moving.clone());
+                let routers = count_routers(moving.clone());
+                progress.is_out_of_time = self.pace.is_out_of_time(routers, time_left, now);
                 progress.transaction = Some(Transaction {
                     direction,
-                    steps: batches::select(moving, size),
+                    steps: self.pace.select(moving, time_left, now),
                     is_batch: true,
                 });
             }
@@ -263,25 +269,15 @@ impl PortTracker {
         (progress, is_ready)
     }
 
-    fn batch_size<'a>(&self, remaining: impl Iterator<Item = &'a Step>) -> usize {
-        if !self.last_commit_was_batch {
-            return batches::FIRST_SIZE;
-        }
-        let mut all = BTreeSet::from_iter(self.ports.union(&self.primary_ports));
-        for step in remaining {
-            all.extend(&step.ports);
-        }
-        batches::size(all.len())
-    }
-
     /// Records that a transaction was committed.
     pub fn record_commit(&mut self, transaction: &Transaction, now: Instant) {
         let ports: BTreeSet<_> = transaction.ports().cloned().collect();
         self.ports.extend(ports.iter().cloned());
-        self.last_commit_was_batch = transaction.is_batch;
         if transaction.is_batch {
+            self.pace.record_batch(now);
             self.claims.restart(ports, now);
         } else {
+            self.pace = Pace::default();
             self.claims.restart(BTreeSet::new(), now);
         }
         if transaction.changes_lowest_rows() {

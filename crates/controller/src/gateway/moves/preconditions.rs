@@ -1,9 +1,9 @@
 //! Decides whether the next batch of a planned move may start. Pure.
 //!
 //! Every node has to be in sync with the Southbound database during a move: the old gateway must
-//! release the ports, and all other nodes must send to the new one. So a batch waits for restarts,
-//! and no planned restart begins on a node that is in sync while `status.lifecycle.portMove` is
-//! `Running` on any node. That value is stored before the first batch.
+//! release the ports, and all other nodes must send to the new one. So a batch waits for restarts.
+//! Neither the operator nor a preStop hook stops the daemons of a node that is in sync while
+//! `status.lifecycle.portMove` is `Running` on any node. That value is stored before the first batch.
 //!
 //! A batch waits for three things, in this order:
 //!
@@ -13,6 +13,8 @@
 //!    them together get as long as one restart, once per move.
 //! 3. Idle daemons at both ends (see [`crate::gateway::sync_request`]), for [`IDLE_WAIT_LIMIT`]
 //!    per move.
+//!
+//! The last batch before a preStop hook gives up waits for none of them.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -32,6 +34,9 @@ use crate::health::RESTART_GRACE_PERIOD;
 /// How long one move waits for idle daemons in total. After that, each batch starts as soon as the
 /// previous one has been claimed.
 const IDLE_WAIT_LIMIT: Duration = Duration::from_secs(120);
+/// A node counts as restarting this long before its preStop hook gives up, so that the batch in
+/// transit can arrive.
+const STOP_NOTICE: Duration = Duration::from_secs(30);
 
 /// What the nodes of a cloud are doing that affects moves and restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -63,6 +68,7 @@ impl ClusterActivity {
             let names = match &node.health {
                 health if health.is_paused => &mut activity.paused,
                 health if health.is_restarting => &mut activity.restarting,
+                _ if is_about_to_stop(node) => &mut activity.restarting,
                 health if health.in_sync.is_no() => &mut activity.failed,
                 _ => continue,
             };
@@ -88,6 +94,14 @@ impl ClusterActivity {
             "ovn-match-northd-version has paused {names}, which would not see the ports move"
         ))
     }
+}
+
+/// Whether the node's preStop hook is about to give up its wait for the moves of others.
+fn is_about_to_stop(node: &AssessedNode) -> bool {
+    let has_own_move = node.chassis_node.lifecycle().placement.port_move.is_some();
+    let time_left = node.health.time_until_stop;
+    time_left.is_some_and(|time_left| time_left <= STOP_NOTICE)
+        && !(has_own_move && node.health.stop.is_some())
 }
 
 /// Whether a batch may start.
@@ -132,6 +146,7 @@ impl Preconditions {
         node: &AssessedNode,
         recipients: Option<&Recipients<'_, C>>,
         batch: &Transaction,
+        may_wait: bool,
         now: Instant,
     ) -> BatchReadiness {
         let activity = ClusterActivity::new(&cloud.nodes());
@@ -140,6 +155,9 @@ impl Preconditions {
         let hosts = BTreeSet::from_iter(batch.read_hosts(cloud).into_values().flatten());
         if let Some(obstacle) = find_obstacle(cloud, &activity, node, recipients, batch, &hosts) {
             return BatchReadiness::Blocked(obstacle);
+        }
+        if !may_wait {
+            return BatchReadiness::Ready;
         }
 
         let destinations = read_destinations(cloud, batch);

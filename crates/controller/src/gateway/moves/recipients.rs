@@ -105,11 +105,17 @@ fn describe_unhealthy(gateway: &Peer) -> Option<String> {
 }
 
 /// Returns the chassis that the ports of a step go to. In a return that can be a third gateway,
-/// which their host was raised to outrank.
+/// which their host was raised to outrank. The step may also change rows that move no port.
 pub fn read_destination<'a>(cloud: &impl Cloud, step: &'a Step) -> Option<&'a SystemId> {
+    let mut rows = Vec::from_iter(step.changes.iter().map(|change| &change.new));
+    if let Some(port) = step.ports.first() {
+        let own = cloud.northbound(|index| index.effective_rows(port)).ok()?;
+        rows.retain(|row| own.iter().any(|other| other.row == row.row));
+    }
     let best_row = cloud.southbound(|index| {
-        let rows = step.changes.iter().map(|change| &change.new);
-        let registered = rows.filter(|row| index.registered(&row.chassis).is_some());
+        let registered = rows
+            .into_iter()
+            .filter(|row| index.registered(&row.chassis).is_some());
         registered.max_by_key(|row| row.priority)
     });
     Some(&best_row.ok()??.chassis)

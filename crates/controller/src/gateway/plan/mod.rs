@@ -352,18 +352,3 @@ pub fn read_return_plan(cloud: &impl Cloud, id: &SystemId) -> Result<ReturnPlan,
     let (view, hosts) = read_hosts(cloud, id)?;
     Ok(plan_return(&view, &hosts))
 }
-
-/// Returns the ports that the chassis hosts unless its priorities are lowered. A new leader learns
-/// the size of a move from them.
-///
-/// # Errors
-///
-/// Fails while the Northbound database cannot be read.
-pub fn read_primary_ports(
-    cloud: &impl Cloud,
-    id: &SystemId,
-) -> Result<BTreeSet<String>, NotSynced> {
-    let view = cloud.northbound(|index| index.view(id, &BTreeSet::new()))?;
-    let ports = view.ports.into_iter().filter(|port| port.has_primary(id));
-    Ok(ports.map(|port| port.name).collect())
-}

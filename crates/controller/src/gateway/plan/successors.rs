@@ -1,13 +1,15 @@
 //! Chooses a successor for each gateway port of a chassis, and the priority changes that make it
 //! take over. A park, a drain and a failover use the same plan. It also plans the return. Pure.
 
+mod routers;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::lists::{format_count, format_name_list};
-use ovn_chassis_ovn::northbound::priority::{Change, MIN_PRIORITY, find_overtaking};
+use ovn_chassis_ovn::northbound::priority::{Change, MIN_PRIORITY};
 use ovn_chassis_ovn::northbound::{
-    Candidate, GatewayPort, GatewayView, Step, plan_lowering, plan_restoration,
+    Candidate, GatewayPort, GatewayView, Step, find_overtaking, plan_lowering, plan_restoration,
 };
 use ovn_chassis_ovsdb::Uuid;
 
@@ -115,14 +117,19 @@ pub fn plan_move(
         confirmed_rows: BTreeSet::new(),
         host_rows: BTreeSet::new(),
         bypassed_rows: BTreeSet::new(),
+        splitting_rows: BTreeSet::new(),
         best_availability: BTreeMap::new(),
         plan: MovePlan::default(),
     };
     for port in &northbound.ports {
         planner.add_failures(port, network_of(port).as_ref());
     }
-    for port in &northbound.ports {
-        planner.add_port(port);
+    let is_leaving = |port: &String| {
+        let mut outage = cause.outage.iter();
+        bound.contains(port) || outage.any(|own| own.displaced.contains_key(port))
+    };
+    for ports in routers::group_ports(&northbound.ports, is_leaving) {
+        planner.add_router(&ports);
     }
 
     planner.plan.lowering = plan_lowering(
@@ -218,6 +225,8 @@ struct Planner<'a> {
     host_rows: BTreeSet<Uuid>,
     /// The rows of the candidates whose port has been sent to another one.
     bypassed_rows: BTreeSet<Uuid>,
+    /// The rows of the candidates that would separate a port from the others of its router.
+    splitting_rows: BTreeSet<Uuid>,
     /// The availability of the best successor of each port.
     best_availability: BTreeMap<Uuid, Availability>,
     plan: MovePlan,
@@ -328,6 +337,9 @@ impl Planner<'_> {
         let is_parked = candidates
             .iter()
             .any(|candidate| self.availability(candidate) == Availability::LastResort);
+        let is_split = candidates
+            .iter()
+            .any(|candidate| self.splitting_rows.contains(&candidate.row));
 
         let cause = match missing_network {
             _ if !faults.is_empty() => {
@@ -335,6 +347,7 @@ impl Planner<'_> {
             }
             Some(network) => format!("without a gateway that reaches physical network {network}"),
             None if candidates.is_empty() => "without any gateway".to_owned(),
+            None if is_split => "without a gateway that can take its whole router".to_owned(),
             None if is_parked => "without a gateway that is not cordoned or parked".to_owned(),
             None => "without a gateway that is registered".to_owned(),
         };
@@ -359,10 +372,16 @@ impl Planner<'_> {
         peer.problem.as_ref().filter(|_| has_failed)
     }
 
+    /// Returns whether the candidate's port cannot stay on the chassis.
+    fn must_leave(&self, candidate: &Candidate) -> bool {
+        self.urgent_rows.contains(&candidate.row)
+            || self.cause.is_stopping
+            || !self.cause.is_parking
+    }
+
     /// Returns whether a candidate can take its port, now or once it is no longer busy.
     fn can_take(&self, candidate: &Candidate) -> bool {
         let row = &candidate.row;
-        let is_urgent = self.urgent_rows.contains(row);
         let is_acceptable = match self.availability(candidate) {
             Availability::Available
             | Availability::Busy
@@ -370,15 +389,16 @@ impl Planner<'_> {
             | Availability::Overdue => true,
             // Two parked chassis would pass a port back and forth forever. A port that is cut off
             // does not come back.
-            Availability::LastResort => {
-                is_urgent || self.cause.is_stopping || !self.cause.is_parking
-            }
+            Availability::LastResort => self.must_leave(candidate),
             Availability::Unknown => {
                 self.host_rows.contains(row) || self.is_worth_trying(candidate)
             }
             Availability::Unhealthy | Availability::Unregistered => false,
         };
-        is_acceptable && !self.missing_networks.contains_key(row) && !self.failed_rows.contains(row)
+        is_acceptable
+            && !self.missing_networks.contains_key(row)
+            && !self.failed_rows.contains(row)
+            && !self.splitting_rows.contains(row)
     }
 
     /// Returns whether a candidate that is restarting, or whose health is unknown, may get its

@@ -216,16 +216,16 @@ fn each_move_limits_its_waits_for_a_slow_gateway() {
 
 /// Node 0 is also the backup gateway of 50 ports, which do not count.
 #[test]
-fn new_leader_keeps_the_size_of_the_batches() {
+fn new_leader_divides_the_remaining_ports_anew() {
     let ports = [vec![&[0, 1][..]; 181], vec![&[2, 0][..]; 50]].concat();
     let mut simulation = Simulation::with_ports(&ports);
     for (request, target) in [(Request::Park, 1), (Request::Release, 0)] {
         simulation.apply(&Event::Ask(0, request));
-        let sizes = simulation.wait_for_ports(target, 91);
-        assert_eq!(sizes, [1, 45, 45]);
+        let sizes = simulation.wait_for_ports(target, 133);
+        assert_eq!(sizes, [&[1][..], &[12; 11]].concat());
 
         simulation.apply(&Event::NewLeader);
-        assert_eq!(simulation.wait_for_ports(target, 181), [1, 45, 44]);
+        assert_eq!(simulation.wait_for_ports(target, 181), [1, 10, 10, 9, 9, 9]);
     }
 }
 

@@ -4,6 +4,7 @@ use ovn_chassis_api::{NodePhase, ParkingCause};
 use rstest::rstest;
 
 use super::{Event, Simulation};
+use crate::fixtures::time;
 use crate::model::connections::enable;
 use crate::model::world::{Fault, Request};
 
@@ -118,4 +119,66 @@ fn node_that_keeps_stopping_stays_parked_for_longer() {
         seconds
     });
     assert_eq!([second - first, third - second], [15, 30]);
+}
+
+/// Node 0 hosts this many ports. Node 1 takes two seconds to report that it is idle.
+fn slow_gateways(ports: usize) -> Simulation {
+    let mut simulation = Simulation::with_ports(&vec![&[0, 1][..]; ports]);
+    simulation.apply(&Event::Lag(1, 2));
+    simulation.wait(5);
+    simulation
+}
+
+#[rstest]
+#[case::many_batches(None)]
+#[case::restart_of_another_node(Some(Event::Fail(9, Fault::Crashed, 600)))]
+fn ports_leave_within_the_time_of_the_hook(#[case] event: Option<Event>) {
+    let mut simulation = slow_gateways(90);
+    event.inspect(|event| simulation.apply(event));
+    simulation.world.machines[0].move_timeout = 20;
+
+    assert_eq!(simulation.stop(0, 20).message, None);
+    assert_eq!(simulation.count_ports(1), 90);
+}
+
+#[test]
+fn node_without_ports_waits_for_the_move_of_another() {
+    let mut simulation = slow_gateways(40);
+    simulation.apply(&Event::Ask(0, Request::Park));
+    simulation.wait(4);
+    assert!(simulation.count_ports(0) > 0);
+
+    simulation.stop(4, 60);
+    assert_eq!(simulation.count_ports(1), 40);
+    assert_eq!(simulation.phase(4), NodePhase::Active);
+}
+
+#[test]
+fn move_pauses_before_a_hook_gives_up() {
+    let mut simulation = slow_gateways(90);
+    simulation.apply(&Event::Ask(0, Request::Park));
+    simulation.wait(4);
+    simulation.world.machines[4].move_timeout = 20;
+    simulation.apply(&Event::Stop(4));
+    simulation.wait(2);
+
+    let moved = simulation.count_ports(1);
+    simulation.wait(20);
+    assert_eq!(simulation.count_ports(1), moved);
+    simulation.wait_for_phase(0, NodePhase::Parked);
+    assert!(moved < simulation.count_ports(1));
+}
+
+#[rstest]
+#[case::own_move(0, Some("the pod's grace period is about to end"))]
+#[case::move_of_another(4, None)]
+fn hook_ends_within_the_grace_period(#[case] node: usize, #[case] message: Option<&str>) {
+    let mut simulation = slow_gateways(90);
+    simulation.apply(&Event::Fail(1, Fault::NoClaims, 600));
+    simulation.apply(&Event::Ask(0, Request::Park));
+    simulation.wait(4);
+    let deadline = time(simulation.world.second + 5);
+    simulation.world.machines[node].pods[0].stop_by = Some(deadline);
+
+    assert_eq!(simulation.stop(node, 5).message.as_deref(), message);
 }

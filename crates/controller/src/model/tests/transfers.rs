@@ -134,8 +134,8 @@ fn old_gateway_walks_its_table_once_per_batch() {
     let mut simulation = Simulation::with_ports(&ports).with_transfers();
     simulation.park();
 
-    // One port, then four batches, and the second copy of the last.
-    assert_eq!(simulation.connections.walks.len(), 6);
+    // One port, then eight batches, and the second copy of the last.
+    assert_eq!(simulation.connections.walks.len(), 10);
     assert_eq!(simulation.oldest_missing(), None);
     assert_eq!(simulation.connections.count_on(0), 0);
     assert_eq!(simulation.summary(0).incomplete_routers, 0);

@@ -449,6 +449,7 @@ impl Machine {
                     pod: pod.name.clone(),
                 }),
                 terminating: pod.is_terminating,
+                stop_by: None,
                 created: Some(time(pod.created_at)),
                 replacement: pod.is_replacement,
             });

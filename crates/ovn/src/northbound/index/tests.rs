@@ -59,7 +59,11 @@ fn seeded() -> Database<GatewayIndex> {
     northbound.put(
         "HA_Chassis_Group",
         20,
-        Some(Row::new().with("ha_chassis", members)),
+        Some(
+            Row::new()
+                .with("ha_chassis", members)
+                .with("external_ids", Datum::map([("", "")])),
+        ),
     );
     northbound.put("Logical_Router_Port", 10, port("own", &[1, 2], &[]));
     northbound.put("Logical_Router_Port", 11, port("grouped", &[], &[20]));
@@ -238,6 +242,20 @@ fn switch_port_can_decline_announcements(#[case] is_disabled: &str, #[case] expe
     let row = switch_port("peer", "router", options[0]).with("options", Datum::map(options));
     let affected = northbound.put("Logical_Switch_Port", 32, Some(row));
 
-    assert_eq!(northbound.index.topology().is_announced("own"), expected);
+    assert_eq!(northbound.index.is_announced("own"), expected);
     assert_eq!(affected.chassis, ["gw1".into(), "gw2".into()].into());
+}
+
+#[test]
+fn router_can_decline_announcements() {
+    let mut northbound = seeded();
+    let peer = switch_port("peer", "router", ("router-port", "own"));
+    northbound.put("Logical_Switch_Port", 32, Some(peer));
+
+    for (is_disabled, expected) in [("true", false), ("false", true)] {
+        let options = Datum::map([("disable_garp_rarp", is_disabled)]);
+        let router = datapath(&[10]).map(|row| row.with("options", options));
+        northbound.put("Logical_Router", 40, router);
+        assert_eq!(northbound.index.is_announced("own"), expected);
+    }
 }

@@ -26,6 +26,7 @@ fn draining(plan: &MovePlan) -> Leaving<'_> {
         keeps_rows: false,
         is_lowered: false,
         is_lost: false,
+        time_left: None,
     }
 }
 

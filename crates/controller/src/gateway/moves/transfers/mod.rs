@@ -62,6 +62,8 @@ pub struct Input<'a> {
     pub is_enabled: bool,
     /// The move waits rather than lose connections.
     pub can_wait: bool,
+    /// Set if the old gateway is going to stop.
+    pub time_until_stop: Option<Duration>,
     /// Whether the batch that is due may start, if there is one.
     pub readiness: &'a BatchReadiness,
     pub now: Now,
@@ -172,7 +174,10 @@ impl Transfers {
     }
 
     fn create_pass(&self, input: Input<'_>) -> Pass {
-        Pass::new(input.id, input.now, self.time_left(input).max(MIN_TIMEOUT))
+        // Even if all attempts time out, the ports then have time to move.
+        let share = input.time_until_stop.unwrap_or(Duration::MAX) / (MAX_FAILURES + 1);
+        let timeout = self.time_left(input).max(MIN_TIMEOUT).min(share);
+        Pass::new(input.id, input.now, timeout)
     }
 
     /// Whether the batch that is due still has a port of [`Self::next`].

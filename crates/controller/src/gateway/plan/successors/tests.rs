@@ -290,3 +290,96 @@ fn undoes_move_without_successor(
     assert_eq!(plan.undo.len(), steps);
     assert_eq!(plan.in_transit, BTreeSet::new());
 }
+
+/// Plans for a router with two ports. `lrp-1` is on `physnet2`, which only `gw3` and `gw4` map.
+fn plan_router(ports: [&str; 2], is_external: bool, cause: &MoveCause) -> MovePlan {
+    let mut northbound = view(&ports);
+    for port in &mut northbound.ports {
+        port.router = Some(Uuid::nil());
+    }
+    northbound.ports[1].is_external = is_external;
+
+    let ids = northbound.other_chassis().into_iter();
+    let mut peers = BTreeMap::from_iter(ids.map(|id| (id.clone(), peer(id))));
+    for id in ["gw3", "gw4"] {
+        if let Some(peer) = peers.get_mut(&id.into()) {
+            peer.networks.insert("physnet2".to_owned());
+        }
+    }
+    let network_of = |port: &GatewayPort| match port.name.as_str() {
+        "lrp-0" => Some("physnet1".to_owned()),
+        _ => Some("physnet2".to_owned()),
+    };
+    let mut bound = BTreeSet::from(["lrp-0", "lrp-1"].map(str::to_owned));
+    bound.retain(|port| {
+        cause
+            .outage
+            .iter()
+            .all(|own| !own.displaced.contains_key(port))
+    });
+    plan_move(&northbound, network_of, &bound, &peers, cause)
+}
+
+#[rstest]
+#[case::has_both_networks(["gw1 3, gw2 2, gw3 1"; 2], true, false, "lrp-0 lrp-1 to gw3 gw3")]
+#[case::first_port_chooses(
+    ["gw1 3, gw4 2, gw3 1", "gw1 3, gw3 2, gw4 1"],
+    false,
+    false,
+    "lrp-0 lrp-1 to gw4 gw4"
+)]
+#[case::stays_with_its_hosts(["gw1 3, gw2 2"; 2], true, false, " to ")]
+#[case::leaves_them_at_a_stop(["gw1 3, gw2 2"; 2], true, true, "lrp-0 to gw2")]
+#[case::no_common_gateway(["gw1 3, gw2 2", "gw1 3, gw3 2"], false, false, "lrp-0 lrp-1 to gw2 gw3")]
+fn router_goes_to_one_successor(
+    #[case] ports: [&str; 2],
+    #[case] is_external: bool,
+    #[case] is_stopping: bool,
+    #[case] expected: &str,
+) {
+    let cause = MoveCause {
+        is_parking: true,
+        is_stopping,
+        ..MoveCause::default()
+    };
+    let plan = plan_router(ports, is_external, &cause);
+    assert!(plan.lowering.len() <= 1);
+
+    let moving = plan.lowering.first().cloned().unwrap_or_default().ports;
+    let hosts = Vec::from_iter(moving.iter().map(|port| plan.successors[port][0].as_str()));
+    assert_eq!(
+        format!("{} to {}", moving.join(" "), hosts.join(" ")),
+        expected
+    );
+    assert_eq!(plan.ports_without_successor().len(), 2 - moving.len());
+}
+
+#[test]
+fn router_follows_an_external_port_that_is_cut_off() {
+    let cause = MoveCause {
+        is_parking: true,
+        outage: Some(Outage {
+            networks: ["physnet2".to_owned()].into(),
+            ..Outage::default()
+        }),
+        ..MoveCause::default()
+    };
+    let plan = plan_router(["gw1 3, gw2 2, gw3 1"; 2], true, &cause);
+    assert_eq!(plan.urgent[0].ports, ["lrp-0", "lrp-1"]);
+    assert_eq!(plan.successors["lrp-0"], ["gw3".into()]);
+}
+
+#[test]
+fn router_leaves_a_host_that_ovn_chose_if_that_lacks_a_network() {
+    let displaced = ["lrp-0", "lrp-1"].map(|port| (port.to_owned(), Some("gw2".into())));
+    let cause = MoveCause {
+        is_parking: true,
+        outage: Some(Outage {
+            displaced: displaced.into(),
+            ..Outage::default()
+        }),
+        ..MoveCause::default()
+    };
+    let plan = plan_router(["gw1 3, gw2 2, gw3 1"; 2], true, &cause);
+    assert_eq!(summarize(&plan).matches("gw3 raised to 3").count(), 2);
+}

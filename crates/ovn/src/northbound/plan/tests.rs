@@ -117,37 +117,3 @@ fn restoration_keeps_foreign_priorities() {
     apply(&mut view, &steps);
     assert_eq!(plan_restoration(&view, |_, _| false), []);
 }
-
-#[rstest]
-#[case::valid("9", Some(9))]
-#[case::word("high", None)]
-#[case::minimum("0", None)]
-#[case::negative("-3", None)]
-#[case::leading_zero("09", None)]
-#[case::out_of_range("32768", None)]
-fn ignores_foreign_markers(#[case] text: &str, #[case] original: Option<i64>) {
-    let entries = [
-        (ORIGINAL_PRIORITY_KEY, text),
-        (RAISED_KEY, text),
-        (RAISED_FOR_KEY, "gw1"),
-    ];
-    let row = Row::new().with("external_ids", Datum::map(entries));
-    let raise = None;
-    assert_eq!(Markers::parse(&row).unwrap(), Markers { original, raise });
-}
-
-#[test]
-fn reads_the_markers_of_each_release() {
-    for stored in test_support::releases::stored("gateway-chassis.json") {
-        let mut markers = Vec::new();
-        for row in stored.json().as_array().unwrap() {
-            let row = Row::parse(row.clone()).unwrap();
-            let parsed = Markers::parse(&row).unwrap();
-            assert_eq!(Some(&parsed.to_datum()), row.get("external_ids"));
-            markers.push(parsed);
-        }
-
-        assert!(markers.iter().any(|row| row.original == Some(30)));
-        assert!(markers.iter().any(|row| row.raise.is_some()));
-    }
-}
