@@ -17,7 +17,7 @@ use super::peers::{Availability, NetworkFault, Peer};
 use crate::gateway::checks::outage::{Hosts, Outage, is_cut_off};
 
 /// Why the ports of a chassis move.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MoveCause {
     /// The chassis keeps its rows, so ports without a good successor can stay.
     pub is_parking: bool,
@@ -124,13 +124,7 @@ pub fn plan_move(
     for port in &northbound.ports {
         planner.add_failures(port, network_of(port).as_ref());
     }
-    let is_leaving = |port: &String| {
-        let mut outage = cause.outage.iter();
-        bound.contains(port) || outage.any(|own| own.displaced.contains_key(port))
-    };
-    for ports in routers::group_ports(&northbound.ports, is_leaving) {
-        planner.add_router(&ports);
-    }
+    planner.add_ports(&northbound.ports);
 
     planner.plan.lowering = plan_lowering(
         northbound,

@@ -8,28 +8,29 @@ use ovn_chassis_ovn::northbound::{Candidate, GatewayPort};
 
 use super::Planner;
 
-/// Groups the ports that leave by router, and keeps their order. Any other is a group of its own.
-pub(super) fn group_ports(
-    ports: &[GatewayPort],
-    is_leaving: impl Fn(&String) -> bool,
-) -> Vec<Vec<&GatewayPort>> {
-    let mut positions = BTreeMap::new();
-    let mut groups: BTreeMap<usize, Vec<_>> = BTreeMap::new();
-    for (position, port) in ports.iter().enumerate() {
-        let router = port.router.filter(|_| is_leaving(&port.name));
-        let first = router.map_or(position, |id| *positions.entry(id).or_insert(position));
-        groups.entry(first).or_default().push(port);
-    }
-    groups.into_values().collect()
-}
-
 impl Planner<'_> {
-    /// Plans one group of [`group_ports`]. The first port chooses among the gateways that can take
-    /// all of them.
+    /// Groups the ports that leave by router, and keeps their order. Any other is planned alone.
+    pub(super) fn add_ports(&mut self, ports: &[GatewayPort]) {
+        let mut positions = BTreeMap::new();
+        let mut groups: BTreeMap<usize, Vec<_>> = BTreeMap::new();
+        for (position, port) in ports.iter().enumerate() {
+            let router = port.router.filter(|_| self.is_leaving(&port.name));
+            let first = router.map_or(position, |id| *positions.entry(id).or_insert(position));
+            groups.entry(first).or_default().push(port);
+        }
+        groups.values().for_each(|ports| self.add_router(ports));
+    }
+
+    fn is_leaving(&self, port: &String) -> bool {
+        let mut outage = self.cause.outage.iter();
+        self.bound.contains(port) || outage.any(|own| own.displaced.contains_key(port))
+    }
+
+    /// The first port chooses among the gateways that can take all of them.
     ///
     /// Without such a gateway, each port goes its own way. That would cut external ports off from
     /// their router, so these two stay if they can.
-    pub(super) fn add_router(&mut self, ports: &[&GatewayPort]) {
+    fn add_router(&mut self, ports: &[&GatewayPort]) {
         let Some((first, others)) = ports.split_first() else {
             return;
         };
