@@ -49,8 +49,6 @@ pub struct ChassisIndex {
     datapaths: BTreeMap<Uuid, Option<String>>,
     /// The `Datapath_Binding` row of each gateway port that belongs to a router.
     routers: BTreeMap<String, Uuid>,
-    /// The MAC address of each gateway port that belongs to a router.
-    macs: BTreeMap<String, String>,
 }
 
 /// Parses the physical networks from `other_config`, or from `external_ids` for older releases.
@@ -64,11 +62,6 @@ fn parse_physical_networks(row: &Row) -> Result<BTreeSet<String>, ValueError> {
     Ok(networks.collect())
 }
 
-/// The `mac` of a router port has one value, in which its networks follow the MAC address.
-fn parse_mac(binding: &Row) -> Option<&str> {
-    binding.optional_text("mac").ok()??.split(' ').next()
-}
-
 impl Index for ChassisIndex {
     const DATABASE: &str = "Southbound";
 
@@ -78,7 +71,7 @@ impl Index for ChassisIndex {
             any_of: ["chassisredirect", "external"]
                 .map(|kind| Condition::equals("type", kind))
                 .to_vec(),
-            ..MonitorRequest::columns(&["logical_port", "chassis", "up", "datapath", "mac"])
+            ..MonitorRequest::columns(&["logical_port", "chassis", "up", "datapath"])
         };
         let lowest_rows = MonitorRequest {
             any_of: vec![Condition::equals("priority", MIN_PRIORITY)],
@@ -159,11 +152,6 @@ impl ChassisIndex {
             && let Some(datapath) = row.optional_uuid("datapath")?
         {
             set_entry(&mut self.routers, port.clone(), datapath, present);
-        }
-        if port != binding
-            && let Some(mac) = parse_mac(row)
-        {
-            set_entry(&mut self.macs, port.clone(), mac.to_owned(), present);
         }
         if let Some(chassis) = chassis {
             set_link(&mut self.ports_on, chassis, port.clone(), present);
@@ -293,11 +281,6 @@ impl ChassisIndex {
     /// The name of the logical router that a gateway port belongs to. An external port has none.
     pub fn router_of(&self, port: &str) -> Option<&String> {
         self.datapaths.get(self.routers.get(port)?)?.as_ref()
-    }
-
-    /// The MAC address of a gateway port that belongs to a router.
-    pub fn mac_of(&self, port: &str) -> Option<&String> {
-        self.macs.get(port)
     }
 
     /// Whether the port has a binding without a chassis.

@@ -155,10 +155,6 @@ impl Databases {
             .with("logical_port", format!("cr-{}", port.name).as_str())
             .with("chassis", Datum::set(chassis))
             .with("datapath", Uuid::from_u128(datapath_number(number)))
-            .with(
-                "mac",
-                format!("0a:00:00:00:00:{number:02x} 203.0.113.9/24").as_str(),
-            )
             .with("up", is_up);
         let number = 100 + number as u128;
         self.southbound.put("Port_Binding", number, Some(row));
@@ -229,6 +225,7 @@ impl Databases {
         let row = Row::new()
             .with("name", port.name.as_str())
             .with("peer", Datum::empty())
+            .with("mac", format!("0a:00:00:00:00:{number:02x}").as_str())
             .with("gateway_chassis", rows)
             .with("ha_chassis_group", Datum::empty());
         self.northbound

@@ -5,13 +5,14 @@
 mod copies;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::links::{Links, linked, set_entry, set_link};
 use ovn_chassis_ovsdb::{Change, Condition, Datum, MonitorRequest, Row, Uuid, ValueError};
 
 use super::priority::MIN_PRIORITY;
-use super::topology::{DATAPATH_TABLES, Topology};
+use super::topology::{DATAPATH_TABLES, FOLLOWS_GATEWAY, Localnet, Topology};
 use super::view::{CANDIDATE_TABLES, Candidate, GatewayPort, GatewayView, Markers};
 use crate::indexed::{Affected, Index};
 
@@ -64,12 +65,15 @@ fn where_any_set(columns: &[&str], non_empty: &[&str]) -> MonitorRequest {
 impl Index for GatewayIndex {
     const DATABASE: &str = "Northbound";
 
-    /// Of the ports, only those that have gateway chassis, or connect a switch to a router or to a
-    /// physical network.
+    /// Of the ports, only those that have gateway chassis or follow them, or connect a switch to a
+    /// router or to a physical network.
     fn tables() -> BTreeMap<String, MonitorRequest> {
         let candidates = MonitorRequest::columns(&["chassis_name", "priority", "external_ids"]);
         let both = ["gateway_chassis", "ha_chassis_group"];
-        let router_port = ["name", "peer", "gateway_chassis", "ha_chassis_group"];
+        let router_port = [&["name", "peer", "mac", "options"][..], &both].concat();
+        let mut router_ports = where_any_set(&router_port, &both);
+        let follows = Condition::includes("options", Datum::map([(FOLLOWS_GATEWAY, "true")]));
+        router_ports.any_of.push(follows);
         let switch_port = ["name", "type", "options", "tag", "ha_chassis_group"];
         let mut switch_ports = where_any_set(&switch_port, &["ha_chassis_group"]);
         let connections = ["localnet", "router"].map(|kind| Condition::equals("type", kind));
@@ -86,10 +90,7 @@ impl Index for GatewayIndex {
                 "HA_Chassis_Group".to_owned(),
                 MonitorRequest::columns(&["ha_chassis", "external_ids"]),
             ),
-            (
-                "Logical_Router_Port".to_owned(),
-                where_any_set(&router_port, &both),
-            ),
+            ("Logical_Router_Port".to_owned(), router_ports),
             ("Logical_Switch_Port".to_owned(), switch_ports),
         ])
     }
@@ -121,6 +122,12 @@ impl Index for GatewayIndex {
                 // Each gateway of a router carries the traffic of its VLAN tenant networks.
                 _ => self.chassis_with_rows(),
             },
+            None if table == "Logical_Router_Port" => {
+                match self.topology.set_router_port(uuid, row, present)? {
+                    true => self.set_gateway_row(table, uuid, row, present)?,
+                    false => BTreeSet::new(),
+                }
+            }
             _ => self.set_gateway_row(table, uuid, row, present)?,
         };
         Ok(Affected {
@@ -261,10 +268,9 @@ impl GatewayIndex {
         linked(&self.ports_by_name, name).find_map(|uuid| self.port(*uuid))
     }
 
-    /// Whether the addresses of the named router port may be announced. Its router and its switch
-    /// port can each decline that.
-    pub fn is_announced(&self, name: &str) -> bool {
-        linked(&self.ports_by_name, name).any(|port| self.topology.is_announced(*port, name))
+    /// What the host of the named gateway port has to announce: MAC addresses and their networks.
+    pub fn addresses(&self, name: &str) -> impl Iterator<Item = (&String, &Arc<Localnet>)> {
+        linked(&self.ports_by_name, name).flat_map(|port| self.topology.addresses(*port))
     }
 
     /// The candidate chassis of the named gateway port.

@@ -9,6 +9,11 @@ use ovn_chassis_ovsdb::{Change, Row, Uuid, ValueError};
 /// The tables whose rows own ports.
 pub(super) const DATAPATH_TABLES: [&str; 2] = ["Logical_Router", "Logical_Switch"];
 
+/// The option of a router port that only the chassis of the router's gateway port serves. Neutron
+/// sets it on VLAN and flat tenant networks, unless floating IPs are distributed.
+pub(super) const FOLLOWS_GATEWAY: &str = "reside-on-redirect-chassis";
+const IS_SILENT: &str = "disable_garp_rarp";
+
 /// A logical switch port of type `localnet`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Localnet {
@@ -27,11 +32,21 @@ struct Attachment {
     is_silent: bool,
 }
 
-/// A router of Neutron.
 #[derive(Debug, Clone)]
 struct Router {
-    id: String,
+    /// Its ID in Neutron.
+    id: Option<String>,
     ports: Vec<Uuid>,
+    /// It has `options:disable_garp_rarp`.
+    is_silent: bool,
+}
+
+#[derive(Debug, Clone)]
+struct RouterPort {
+    name: String,
+    mac: String,
+    /// Otherwise it has [`FOLLOWS_GATEWAY`].
+    is_gateway: bool,
 }
 
 #[derive(Debug, Default)]
@@ -44,8 +59,7 @@ pub struct Topology {
     attachments: BTreeMap<String, Attachment>,
     routers: BTreeMap<Uuid, Router>,
     routers_by_id: Links<String, Uuid>,
-    /// The routers that have `options:disable_garp_rarp`.
-    silent_routers: BTreeSet<Uuid>,
+    router_ports: BTreeMap<Uuid, RouterPort>,
 }
 
 impl Topology {
@@ -66,23 +80,22 @@ impl Topology {
     }
 
     fn update_router(&mut self, change: &Change, ports: BTreeSet<Uuid>) {
-        match change.new.as_deref().is_some_and(is_silent) {
-            true => self.silent_routers.insert(change.uuid),
-            false => self.silent_routers.remove(&change.uuid),
+        if let Some(id) = self.routers.remove(&change.uuid).and_then(|old| old.id) {
+            set_link(&mut self.routers_by_id, id, change.uuid, false);
+        }
+        let Some(row) = &change.new else {
+            return;
         };
-
-        if let Some(old) = self.routers.remove(&change.uuid) {
-            set_link(&mut self.routers_by_id, old.id, change.uuid, false);
+        let name = row.text("name").unwrap_or_default();
+        let router = Router {
+            id: name.strip_prefix("neutron-").map(str::to_owned),
+            ports: ports.into_iter().collect(),
+            is_silent: has_option(row, IS_SILENT),
+        };
+        if let Some(id) = &router.id {
+            set_link(&mut self.routers_by_id, id.clone(), change.uuid, true);
         }
-        let name = change.new.as_ref().and_then(|row| row.text("name").ok());
-        if let Some(id) = name.and_then(|name| name.strip_prefix("neutron-")) {
-            set_link(&mut self.routers_by_id, id.to_owned(), change.uuid, true);
-            let router = Router {
-                id: id.to_owned(),
-                ports: ports.into_iter().collect(),
-            };
-            self.routers.insert(change.uuid, router);
-        }
+        self.routers.insert(change.uuid, router);
     }
 
     fn set_owner(&mut self, port: Uuid, owner: Uuid, present: bool) {
@@ -130,11 +143,29 @@ impl Topology {
         // The port that replaces this one may have been added already.
         let is_current = |known: &Attachment| known.port == port;
         if present || self.attachments.get(name).is_some_and(is_current) {
-            let is_silent = is_silent(row);
+            let is_silent = has_option(row, IS_SILENT);
             let attachment = Attachment { port, is_silent };
             set_entry(&mut self.attachments, name.to_owned(), attachment, present);
         }
         Ok(Some(name))
+    }
+
+    /// Adds or removes a gateway port, or one that follows it. Returns whether it is the former.
+    pub(super) fn set_router_port(
+        &mut self,
+        uuid: Uuid,
+        row: &Row,
+        present: bool,
+    ) -> Result<bool, ValueError> {
+        let is_gateway = !row.uuids("gateway_chassis")?.is_empty()
+            || row.optional_uuid("ha_chassis_group")?.is_some();
+        let port = RouterPort {
+            name: row.text("name")?.to_owned(),
+            mac: row.text("mac")?.to_owned(),
+            is_gateway,
+        };
+        set_entry(&mut self.router_ports, uuid, port, present);
+        Ok(is_gateway)
     }
 
     /// The switch or router of a port.
@@ -149,10 +180,10 @@ impl Topology {
 
     /// Neutron's ID of a router.
     pub(super) fn router_id(&self, router: Uuid) -> Option<&String> {
-        Some(&self.routers.get(&router)?.id)
+        self.routers.get(&router)?.id.as_ref()
     }
 
-    /// The ports of a router of Neutron.
+    /// The ports of a router.
     pub(super) fn ports_of_router(&self, router: Uuid) -> &[Uuid] {
         self.routers.get(&router).map_or(&[], |known| &known.ports)
     }
@@ -176,19 +207,32 @@ impl Topology {
         self.attachments.keys()
     }
 
-    /// Whether the addresses of a router port may be announced.
-    pub(super) fn is_announced(&self, port: Uuid, name: &str) -> bool {
-        let router = self.owner_of(port);
-        self.attachments
-            .get(name)
-            .is_some_and(|peer| !peer.is_silent)
-            && router.is_none_or(|router| !self.silent_routers.contains(&router))
+    /// The MAC addresses that move with a router's gateway port, on each segment of their networks.
+    /// A router and a switch port can each decline to have them announced.
+    pub(super) fn addresses(
+        &self,
+        gateway_port: Uuid,
+    ) -> impl Iterator<Item = (&String, &Arc<Localnet>)> {
+        let router = self.owner_of(gateway_port);
+        let router = router.and_then(|router| self.routers.get(&router));
+        let is_silent = router.is_some_and(|router| router.is_silent);
+        let others = (router.into_iter().flat_map(|router| &router.ports))
+            .filter(move |port| **port != gateway_port)
+            .filter_map(|port| self.router_ports.get(port));
+        // OVN ignores the option on a router with several gateway ports.
+        let is_followed = !others.clone().any(|port| port.is_gateway);
+        let followers = others.filter(move |_| is_followed);
+
+        let ports = self.router_ports.get(&gateway_port).into_iter();
+        ports.chain(followers).flat_map(move |port| {
+            let peer = self.attachments.get(&port.name);
+            let peer = peer.filter(|peer| !is_silent && !peer.is_silent);
+            let localnets = peer.into_iter().flat_map(|peer| self.switched(peer.port));
+            localnets.map(|localnet| (&port.mac, localnet))
+        })
     }
 }
 
-fn is_silent(row: &Row) -> bool {
-    matches!(
-        row.map_entry("options", "disable_garp_rarp"),
-        Ok(Some("true"))
-    )
+fn has_option(row: &Row, name: &str) -> bool {
+    matches!(row.map_entry("options", name), Ok(Some("true")))
 }

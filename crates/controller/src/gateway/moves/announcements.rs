@@ -1,9 +1,9 @@
 //! Chooses the MAC addresses that a gateway announces after their ports have moved to it. Pure.
 //!
-//! Inbound traffic goes to the old gateway until the physical switches see a frame from the new
-//! one. OVN sends its first gratuitous ARP only a second after the claim
-//! (`controller/garp_rarp.c`). It sends the flows of a port to the switch before it commits the
-//! claim, so there is no need to wait for `Port_Binding.up`, which can take seconds longer.
+//! Inbound traffic, and that of VLAN tenant networks, goes to the old gateway until the physical
+//! switches see a frame from the new one. OVN sends its first gratuitous ARP only a second after
+//! the claim (`controller/garp_rarp.c`). It sends the flows of a port to the switch before it commits
+//! the claim, so there is no need to wait for `Port_Binding.up`, which can take seconds longer.
 //!
 //! This runs in the reconciler of the gateway that gets the ports, whoever has moved them.
 
@@ -58,18 +58,16 @@ impl Arrivals {
     }
 }
 
-/// Returns one for each segment of the port's network. The agent skips those that its node is not
-/// connected to.
+/// Returns one for each address and each segment of its network. The agent skips those that its node
+/// is not connected to.
 fn read_announcements(cloud: &impl Cloud, port: &str) -> Option<Vec<Announcement>> {
-    let mac = cloud.southbound(|index| index.mac_of(port).cloned());
-    let mac = mac.ok()??;
     let announcements = cloud.northbound(|index| {
-        let localnets = index.topology().routed(port).map(|localnet| Announcement {
+        let addresses = index.addresses(port).map(|(mac, localnet)| Announcement {
             localnet_port: localnet.name.clone(),
             vlan: localnet.vlan.and_then(|vlan| vlan.try_into().ok()),
             mac: mac.clone(),
         });
-        index.is_announced(port).then(|| localnets.collect())
+        addresses.collect()
     });
-    announcements.ok()?
+    announcements.ok()
 }

@@ -24,6 +24,7 @@ fn port(name: &str, rows: &[u128], group: &[u128]) -> Option<Row> {
     Some(
         Row::new()
             .with("name", name)
+            .with("mac", format!("mac-of-{name}").as_str())
             .with("peer", Datum::empty())
             .with("gateway_chassis", uuid_set(rows))
             .with("ha_chassis_group", uuid_set(group)),
@@ -233,29 +234,63 @@ fn port_uses_the_segment_of_its_chassis() {
     }
 }
 
-#[rstest]
-#[case("true", false)]
-#[case("false", true)]
-fn switch_port_can_decline_announcements(#[case] is_disabled: &str, #[case] expected: bool) {
+/// The router of port `own` also has the port `vlan`, which follows it.
+fn with_tenant_network() -> Database<GatewayIndex> {
     let mut northbound = seeded();
-    let options = [("router-port", "own"), ("disable_garp_rarp", is_disabled)];
-    let row = switch_port("peer", "router", options[0]).with("options", Datum::map(options));
-    let affected = northbound.put("Logical_Switch_Port", 32, Some(row));
+    northbound.put("Logical_Router_Port", 12, port("vlan", &[], &[]));
+    northbound.put("Logical_Router", 40, datapath(&[10, 12]));
 
-    assert_eq!(northbound.index.is_announced("own"), expected);
+    for (number, name) in [(50, "own"), (60, "vlan"), (70, "grouped")] {
+        let peer = switch_port("peer", "router", ("router-port", name));
+        northbound.put("Logical_Switch_Port", number + 1, Some(peer));
+        northbound.put("Logical_Switch_Port", number + 2, localnet(name));
+        let switch = datapath(&[number + 1, number + 2]);
+        northbound.put("Logical_Switch", number, switch);
+    }
+    northbound
+}
+
+fn addresses(northbound: &Database<GatewayIndex>) -> Vec<String> {
+    let addresses = northbound.index.addresses("own");
+    Vec::from_iter(addresses.map(|(mac, localnet)| format!("{mac} on {}", localnet.name)))
+}
+
+#[test]
+fn addresses_on_vlan_tenant_networks_move_with_the_gateway_port() {
+    let northbound = with_tenant_network();
+
+    let expected = ["mac-of-own on own", "mac-of-vlan on vlan"];
+    assert_eq!(addresses(&northbound), expected);
+    assert!(!northbound.index.has_port("vlan"));
+}
+
+#[test]
+fn nothing_follows_one_of_several_gateway_ports() {
+    let mut northbound = with_tenant_network();
+    northbound.put("Logical_Router", 40, datapath(&[10, 11, 12]));
+
+    assert_eq!(addresses(&northbound), ["mac-of-own on own"]);
+}
+
+#[test]
+fn switch_port_can_decline_announcements() {
+    let mut northbound = with_tenant_network();
+    let options = [("router-port", "own"), ("disable_garp_rarp", "true")];
+    let row = switch_port("peer", "router", options[0]).with("options", Datum::map(options));
+    let affected = northbound.put("Logical_Switch_Port", 51, Some(row));
+
+    assert_eq!(addresses(&northbound), ["mac-of-vlan on vlan"]);
     assert_eq!(affected.chassis, ["gw1".into(), "gw2".into()].into());
 }
 
 #[test]
 fn router_can_decline_announcements() {
-    let mut northbound = seeded();
-    let peer = switch_port("peer", "router", ("router-port", "own"));
-    northbound.put("Logical_Switch_Port", 32, Some(peer));
+    let mut northbound = with_tenant_network();
 
-    for (is_disabled, expected) in [("true", false), ("false", true)] {
+    for (is_disabled, expected) in [("true", 0), ("false", 2)] {
         let options = Datum::map([("disable_garp_rarp", is_disabled)]);
-        let router = datapath(&[10]).map(|row| row.with("options", options));
+        let router = datapath(&[10, 12]).map(|row| row.with("options", options));
         northbound.put("Logical_Router", 40, router);
-        assert_eq!(northbound.index.is_announced("own"), expected);
+        assert_eq!(addresses(&northbound).len(), expected);
     }
 }

@@ -27,6 +27,7 @@ impl Northbound {
         northbound.write_group(ROUTER, priorities);
         let port = Row::new()
             .with("name", "lrp")
+            .with("mac", "fa:16:3e:00:00:01")
             .with("peer", Datum::empty())
             .with("gateway_chassis", Datum::empty())
             .with("ha_chassis_group", uuids([ROUTER]));
