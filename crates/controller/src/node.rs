@@ -523,13 +523,14 @@ impl Iteration<'_> {
 
         let cloud = CachedCloud::new(self.ctx, observed.chassis_node.owner(), observed.now);
         let node = cloud.assess(observed.chassis.clone(), observed.chassis_node.clone());
+        let ports = &mut self.state.hosted_ports;
         if let Some(id) = &observed.id
-            && let Some(ports) = Source::new(&cloud, &node, id, observed.now).read_hosted_ports()
+            && let Ok(_) = ports.update(&Source::new(&cloud, &node, id, observed.now))
         {
             if ports.is_provisional {
                 observed.requeue(MIN_PORTS_INTERVAL);
             }
-            lifecycle.gateway_ports = ports.by_successor;
+            lifecycle.gateway_ports = ports.by_successor(&cloud);
             self.state.ports_refreshed_at = Some(Instant::now());
             observed.requeue(PORTS_REFRESH_INTERVAL.get());
         } else {

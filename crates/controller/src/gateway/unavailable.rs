@@ -83,9 +83,9 @@ fn find_ports(
             continue;
         }
         let bound = cloud.southbound(|index| index.ports_on(id).clone())?;
-        let view = cloud.northbound(|index| index.view(id, &bound))?;
+        let view = cloud.northbound(|index| index.partial_view(id, &bound))?;
 
-        for port in view.ports.iter().filter(|port| bound.contains(&port.name)) {
+        for port in &view.ports {
             let network = port.network(&lost);
             if health.forwards.is_no()
                 || is_cut_off(network, &lost)

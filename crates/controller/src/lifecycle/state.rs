@@ -8,6 +8,7 @@ use ovn_chassis_ovn::OvnError;
 
 use super::row_backoff::RowBackoff;
 use crate::gateway::placement::PlacementState;
+use crate::gateway::plan::hosted::HostedPorts;
 
 /// What the reconciler keeps for one node between reconciles.
 #[derive(Default)]
@@ -17,6 +18,7 @@ pub struct NodeState {
     pub row_backoff: RowBackoff,
     /// When the current drain started.
     pub drain_started_at: Option<Instant>,
+    pub hosted_ports: HostedPorts,
     /// When `status.lifecycle.gatewayPorts` was last computed.
     pub ports_refreshed_at: Option<Instant>,
     /// When the node was first found to be orphaned.

@@ -11,6 +11,7 @@ use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::links::{Links, linked, set_entry, set_link};
 use ovn_chassis_ovsdb::{Change, Condition, Datum, MonitorRequest, Row, Uuid, ValueError};
 
+use super::journal::Journal;
 use super::priority::MIN_PRIORITY;
 use super::topology::{DATAPATH_TABLES, FOLLOWS_GATEWAY, Localnet, Topology};
 use super::view::{CANDIDATE_TABLES, Candidate, GatewayPort, GatewayView, Markers};
@@ -49,6 +50,7 @@ pub struct GatewayIndex {
     /// The chassis that are lowered in each group, although its router has them restored.
     stale_copies: Links<Uuid, SystemId>,
     topology: Topology,
+    journal: Journal,
 }
 
 /// Monitors `columns` of the rows in which at least one of `non_empty` is set.
@@ -102,6 +104,12 @@ impl Index for GatewayIndex {
             self.replace(change, affected);
         }
         self.update_stale_copies(change.uuid);
+
+        let users = self.users_of(&change.uuid).chain([&change.uuid]);
+        let ports = users.filter_map(|user| self.parents.get(user)?.port.clone());
+        for port in Vec::from_iter(ports) {
+            self.journal.record(port);
+        }
     }
 
     fn set(
@@ -115,10 +123,14 @@ impl Index for GatewayIndex {
         let chassis = match port_type.transpose()? {
             Some("localnet") => {
                 self.topology.set_localnet(uuid, row, present)?;
+                self.journal.record_all();
                 self.chassis_with_rows()
             }
             Some("router") => match self.topology.set_attachment(uuid, row, present)? {
-                Some(port) if self.has_port(port) => self.candidates_of(port),
+                Some(port) if self.has_port(port) => {
+                    self.journal.record(port.to_owned());
+                    self.candidates_of(port)
+                }
                 // Each gateway of a router carries the traffic of its VLAN tenant networks.
                 _ => self.chassis_with_rows(),
             },
@@ -152,7 +164,11 @@ impl GatewayIndex {
         if CANDIDATE_TABLES.contains(&table) {
             self.set_candidate(parse_candidate(table, uuid, row)?, present);
         } else {
-            self.set_parent(uuid, parse_parent(table, row)?, present);
+            let parent = parse_parent(table, row)?;
+            if let Some(port) = parent.port.clone().filter(|_| !present) {
+                self.journal.record(port);
+            }
+            self.set_parent(uuid, parent, present);
         }
         Ok(before_removal.unwrap_or_else(|| self.related_chassis(uuid)))
     }
@@ -251,6 +267,10 @@ impl GatewayIndex {
         &self.topology
     }
 
+    pub fn journal(&self) -> &Journal {
+        &self.journal
+    }
+
     /// Whether the chassis is a candidate for any port.
     pub fn is_candidate(&self, chassis: &SystemId) -> bool {
         let users = linked(&self.rows_by_chassis, chassis).flat_map(|row| self.users_of(row));
@@ -341,8 +361,6 @@ impl GatewayIndex {
             parents.extend(linked(&self.ports_by_name, name));
         }
 
-        let mut ports = Vec::from_iter(parents.iter().filter_map(|uuid| self.port(*uuid)));
-        ports.sort_by(|a, b| (a.is_external, &a.name).cmp(&(b.is_external, &b.name)));
         let copies = parents.iter().filter_map(|uuid| self.find_copy(*uuid));
 
         let raised = self.linked_rows(&self.raised_for, chassis);
@@ -350,10 +368,29 @@ impl GatewayIndex {
             chassis: chassis.clone(),
             own,
             references,
-            ports,
+            ports: self.sorted_ports(parents.iter()),
             raised: raised.cloned().collect(),
             copies: copies.collect(),
         }
+    }
+
+    /// Takes a snapshot of these ports alone. That is enough to choose their successors.
+    pub fn partial_view(&self, chassis: &SystemId, names: &BTreeSet<String>) -> GatewayView {
+        let names = names.iter();
+        GatewayView {
+            chassis: chassis.clone(),
+            own: Vec::new(),
+            references: Vec::new(),
+            ports: self.sorted_ports(names.flat_map(|name| linked(&self.ports_by_name, name))),
+            raised: Vec::new(),
+            copies: Vec::new(),
+        }
+    }
+
+    fn sorted_ports<'a>(&self, uuids: impl Iterator<Item = &'a Uuid>) -> Vec<GatewayPort> {
+        let mut ports = Vec::from_iter(uuids.filter_map(|uuid| self.port(*uuid)));
+        ports.sort_by(|a, b| (a.is_external, &a.name).cmp(&(b.is_external, &b.name)));
+        ports
     }
 
     fn linked_rows<'a>(

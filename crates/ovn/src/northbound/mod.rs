@@ -3,6 +3,7 @@
 #[cfg(any(test, feature = "fixtures"))]
 pub mod fixtures;
 pub mod index;
+mod journal;
 mod pins;
 mod plan;
 pub mod priority;
@@ -11,6 +12,7 @@ mod topology;
 pub mod view;
 
 pub use index::GatewayIndex;
+pub use journal::Journal;
 pub use pins::fetch_pins;
 pub use plan::{find_overtaking, plan_lowering, plan_restoration};
 pub use priority::{Step, commit_steps};

@@ -5,6 +5,7 @@
 //! anew for each decision, so it covers only what is left to do.
 
 pub mod failed_successors;
+pub mod hosted;
 pub mod peers;
 pub mod successors;
 
@@ -12,8 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::jiff::Timestamp;
 use ovn_chassis_api::ids::SystemId;
-use ovn_chassis_api::lists::{MAX_QUOTE_BYTES, format_name_list, truncate_text};
-use ovn_chassis_api::{FailedSuccessor, GatewayPorts, NodePhase, ProbeFailure};
+use ovn_chassis_api::lists::{MAX_QUOTE_BYTES, truncate_text};
+use ovn_chassis_api::{FailedSuccessor, NodePhase, ProbeFailure};
 use ovn_chassis_ovn::indexed::NotSynced;
 use ovn_chassis_ovn::northbound::{GatewayPort, GatewayView};
 
@@ -23,11 +24,6 @@ use super::checks::networks::{self, read_mapped};
 use super::checks::outage::{Hosts, Outage, find_outage};
 use super::cloud::{AssessedNode, Cloud};
 use super::parking::has_just_recovered;
-
-/// The maximum number of port names in `status.lifecycle.gatewayPorts`, across all entries.
-const MAX_PORT_NAMES: usize = 1000;
-/// The maximum number of entries in `status.lifecycle.gatewayPorts`.
-const MAX_SUCCESSORS: usize = 64;
 
 /// A chassis whose ports may have to move.
 pub struct Source<'a, C> {
@@ -125,25 +121,27 @@ impl<'a, C: Cloud> Source<'a, C> {
             bound?
         };
 
-        let peers = self.read_peers(&view, is_parking);
-        let cause = MoveCause {
-            is_parking,
-            is_stopping: self.is_stopping,
-            may_undo: self.keeps_rows && self.outage.is_none() && self.forwards,
-            outage: self.outage.clone(),
-            not_returned: self.find_not_returned(&bound),
-        };
+        let basis = self.read_basis(view.other_chassis(), &bound, is_parking);
+        Ok(basis.plan(&view, &bound))
+    }
 
-        let own_networks = read_mapped(cloud, self.id).unwrap_or_default();
-        // If none of a port's gateways maps its network, as with SR-IOV, any of them will do.
-        let network_of = |port: &GatewayPort| {
-            let network = port.network(&own_networks)?;
-            let others = port.others(self.id).filter_map(|c| peers.get(&c.chassis));
-            let mut mappings = others.map(|peer| &peer.networks).chain([&own_networks]);
-            let is_mapped = mappings.any(|mapped| mapped.contains(network));
-            is_mapped.then(|| network.clone())
-        };
-        Ok(plan_move(&view, network_of, &bound, &peers, &cause))
+    fn read_basis<'i>(
+        &self,
+        others: impl IntoIterator<Item = &'i SystemId>,
+        bound: &BTreeSet<String>,
+        is_parking: bool,
+    ) -> Basis {
+        Basis {
+            peers: self.read_peers(others, is_parking),
+            own_networks: read_mapped(self.cloud, self.id).unwrap_or_default(),
+            cause: MoveCause {
+                is_parking,
+                is_stopping: self.is_stopping,
+                may_undo: self.keeps_rows && self.outage.is_none() && self.forwards,
+                outage: self.outage.clone(),
+                not_returned: self.find_not_returned(bound),
+            },
+        }
     }
 
     /// Returns those `ports` that are bound nowhere because their return has failed.
@@ -188,11 +186,15 @@ impl<'a, C: Cloud> Source<'a, C> {
         Ok(bound)
     }
 
-    /// Returns the other candidates that are registered.
-    fn read_peers(&self, view: &GatewayView, is_parking: bool) -> BTreeMap<SystemId, Peer> {
+    /// Returns those of the other candidates that are registered.
+    fn read_peers<'i>(
+        &self,
+        others: impl IntoIterator<Item = &'i SystemId>,
+        is_parking: bool,
+    ) -> BTreeMap<SystemId, Peer> {
         let mut peers = BTreeMap::new();
         let mut failures = self.failures.clone();
-        for id in view.other_chassis() {
+        for id in others {
             let Some(networks) = read_mapped(self.cloud, id) else {
                 continue;
             };
@@ -258,51 +260,29 @@ impl<'a, C: Cloud> Source<'a, C> {
             }
         }
     }
-
-    /// Returns the gateway ports that the chassis hosts, or `None` while they cannot be read.
-    pub fn read_hosted_ports(&self) -> Option<HostedPorts> {
-        let cloud = self.cloud;
-        let bound = cloud.southbound(|index| index.ports_on(self.id).clone());
-        let mut bound = bound.ok()?;
-        // Since OVN 25.03, a router port may have a second binding, named after its peer.
-        cloud
-            .northbound(|index| bound.retain(|port| !index.candidates_of(port).is_empty()))
-            .ok()?;
-        let plan = self.predict_drain().ok()?;
-
-        let mut by_successor: BTreeMap<Option<&SystemId>, Vec<String>> = BTreeMap::new();
-        for port in bound {
-            let successor = plan.successors.get(&port).and_then(|ids| ids.first());
-            by_successor.entry(successor).or_default().push(port);
-        }
-
-        let faults = Vec::from_iter(plan.faults.iter().cloned());
-        let faults = (!faults.is_empty()).then(|| format_name_list(&faults));
-        let mut groups = Vec::new();
-        let mut names_left = MAX_PORT_NAMES;
-        for (successor, mut ports) in by_successor.into_iter().take(MAX_SUCCESSORS) {
-            let count = i32::try_from(ports.len()).unwrap_or(i32::MAX);
-            ports.truncate(names_left);
-            names_left -= ports.len();
-            groups.push(GatewayPorts {
-                next: successor.map(|id| cloud.display_name(id)),
-                message: faults.clone().filter(|_| successor.is_none()),
-                count,
-                ports,
-            });
-        }
-        Some(HostedPorts {
-            by_successor: groups,
-            is_provisional: !plan.busy.is_empty(),
-        })
-    }
 }
 
-/// The gateway ports that a chassis hosts.
-pub struct HostedPorts {
-    pub by_successor: Vec<GatewayPorts>,
-    /// Some ports have only a busy successor, which may turn out to be unhealthy without any event.
-    pub is_provisional: bool,
+/// What a plan depends on, besides the ports.
+#[derive(Debug, PartialEq, Eq)]
+struct Basis {
+    peers: BTreeMap<SystemId, Peer>,
+    own_networks: BTreeSet<String>,
+    cause: MoveCause,
+}
+
+impl Basis {
+    fn plan(&self, view: &GatewayView, bound: &BTreeSet<String>) -> MovePlan {
+        // If none of a port's gateways maps its network, as with SR-IOV, any of them will do.
+        let network_of = |port: &GatewayPort| {
+            let network = port.network(&self.own_networks)?;
+            let others = port.others(&view.chassis);
+            let others = others.filter_map(|row| Some(&self.peers.get(&row.chassis)?.networks));
+            let mut mappings = others.chain([&self.own_networks]);
+            let is_mapped = mappings.any(|mapped| mapped.contains(network));
+            is_mapped.then(|| network.clone())
+        };
+        plan_move(view, network_of, bound, &self.peers, &self.cause)
+    }
 }
 
 /// Returns the ports of a chassis, and the host of each one that has a Southbound row.

@@ -39,7 +39,7 @@ pub enum Availability {
 }
 
 /// Another gateway chassis that is a candidate for some of the ports.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Peer {
     pub availability: Availability,
     /// The physical networks for which it has a bridge mapping.

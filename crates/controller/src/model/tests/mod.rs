@@ -1,5 +1,6 @@
 //! Random and fixed histories in sidecar mode.
 
+mod hosted_ports;
 mod scenarios;
 mod stops;
 mod transfers;
