@@ -85,6 +85,11 @@ KINDS = {
     "balanced": lambda: connect("outside", VIP),
     "forwarded": lambda: connect("outside", FORWARDED),
     "udp": open_udp,
+    # These hosts are in tests/neutron/cloud.json.
+    "floating": lambda: connect("floating", (OUTSIDE, PORT)),
+    "subport": lambda: connect("subport", (OUTSIDE, PORT)),
+    "vlan": lambda: connect("vlan", (OUTSIDE, PORT)),
+    "bare-metal": lambda: connect("bare-metal", (OUTSIDE, PORT)),
 }
 
 
