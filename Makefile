@@ -16,12 +16,12 @@ CARGO_BENCHMARK = OVN_CHASSIS_TEST_BINARY=$(LAB_BINARY) $(CARGO_TEST)
 RUN_BENCHMARK = $(CARGO_BENCHMARK) --test process -- --ignored --nocapture
 SCRIPTS = $(shell git grep -lE '^.!/.*(bash|sh)$$' -- .ci benches hooks release tests ':!*.rs' ':!*.md')
 # The other Python files have no type annotations.
-PYTHON_SOURCES := benches/moves/connections.py
+PYTHON_SOURCES := $(addprefix benches/moves/,bare_metal.py connections.py failures.py)
 
 .PHONY: help demo test test-smoke test-full test-unit test-integration test-e2e test-upgrade \
 	test-neutron chaos model model-large fuzz bench bench-pod-replacement bench-transfer bench-moves \
-	bench-move-cost bench-packet-loss bench-restarts bench-memory scale lint golden release pin packages tools image \
-	lab-up lab-down lab-kubectl
+	bench-move-cost bench-packet-loss bench-restarts bench-memory scale lint golden neutron-cloud \
+	release pin packages tools image lab-up lab-down lab-kubectl
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "%-22s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -121,6 +121,9 @@ golden: export INSTA_UPDATE := always
 golden: tools ## Regenerate the CRDs, manifests, reference pages and snapshots
 	$(CARGO_TEST) --quiet --test golden -- --ignored
 	$(CARGO_TEST) --quiet --test golden
+
+neutron-cloud: ## Record the Northbound rows of a small cloud that Neutron creates
+	@tests/neutron/record-cloud
 
 release: ## Build, sign and push a release (REGISTRY=, PROJECT_URL=; see release/publish)
 	@release/publish

@@ -23,12 +23,18 @@ def mac_for(address):
     return "0a:00:" + address.packed.hex(":")
 
 
+def plan_localnet(switch: str, network: str) -> list[str]:
+    columns = f"type=localnet addresses=unknown options:network_name={network}"
+    return [f"lsp-add {switch} {network}", f"set Logical_Switch_Port {network} {columns}"]
+
+
 class Router:
     """A router with SNAT, one tenant network and one floating IP."""
 
     def __init__(self, number):
         # The controller moves ports in the order of their names.
         self.name = f"r{number:05}"
+        self.row = f"neutron-{self.name}"
         self.port = f"{self.name}-external"
         self.external_ip = IPv4Address("100.64.1.0") + number
         self.floating_ip = IPv4Address("100.64.128.0") + number
@@ -36,32 +42,36 @@ class Router:
         self.internal_ip = self.subnet + 1
         self.snat_workload_ip = self.subnet + 2
         self.floating_workload_ip = self.subnet + 3
+        self.has_bare_metal = False
 
     def plan(self, gateways):
         """Returns the ovn-nbctl commands that create it. The first gateway is the active one."""
         name = self.name
         commands = [
-            f"lr-add {name}",
-            f"set Logical_Router {name} options:dynamic_neigh_routers=true",
-            f"set Logical_Router {name} options:always_learn_from_arp_request=false",
+            f"lr-add {self.row}",
+            f"set Logical_Router {self.row} options:dynamic_neigh_routers=true",
+            f"set Logical_Router {self.row} options:always_learn_from_arp_request=false",
             f"ls-add {name}-tenant",
-            *self._plan_port(f"{name}-internal", f"{name}-tenant", self.internal_ip, 24),
-            *self._plan_port(self.port, "external", self.external_ip, 16),
+            *self.plan_port(f"{name}-internal", f"{name}-tenant", self.internal_ip, 24),
+            *self.plan_port(self.port, "external", self.external_ip, 16),
             f"set Logical_Switch_Port {self.port}-peer options:nat-addresses=router",
-            f"lr-route-add {name} 0.0.0.0/0 {UPSTREAM_IP}",
-            f"lr-nat-add {name} snat {self.external_ip} {self.subnet}/24",
-            f"lr-nat-add {name} dnat_and_snat {self.floating_ip} {self.floating_workload_ip}",
+            f"lr-route-add {self.row} 0.0.0.0/0 {UPSTREAM_IP}",
+            f"lr-nat-add {self.row} snat {self.external_ip} {self.subnet}/24",
+            f"lr-nat-add {self.row} dnat_and_snat {self.floating_ip} {self.floating_workload_ip}",
         ]
         for rank, gateway in enumerate(gateways):
             commands.append(self.plan_priority(gateway, ACTIVE_PRIORITY - rank))
         return commands
 
     def plan_priority(self, gateway, priority):
-        return f"lrp-set-gateway-chassis {self.port} {gateway.name} {priority}"
+        command = f"lrp-set-gateway-chassis {self.port} {gateway.name} {priority}"
+        if self.has_bare_metal:
+            command += f" -- ha-chassis-group-add-chassis {self.name} {gateway.name} {priority}"
+        return command
 
-    def _plan_port(self, port, switch, address, prefix_length):
+    def plan_port(self, port, switch, address, prefix_length):
         return [
-            f"lrp-add {self.name} {port} {mac_for(address)} {address}/{prefix_length}",
+            f"lrp-add {self.row} {port} {mac_for(address)} {address}/{prefix_length}",
             f"lsp-add {switch} {port}-peer",
             f"set Logical_Switch_Port {port}-peer type=router addresses=router"
             f" options:router-port={port}",
@@ -80,7 +90,7 @@ class Cloud:
         self.gateways = [self._add_gateway(f"gw{n}") for n in range(1 + successor_count)]
         self.compute = self._add_chassis("compute")
         self.upstream = Host(directory, "upstream")
-        self._plug(self.upstream, "ext")
+        self.plug(self.upstream, "ext")
         self.upstream.run(f"ip address add {UPSTREAM_IP}/16 dev ext")
         if vlan:
             self._use_vlan(vlan)
@@ -139,7 +149,7 @@ class Cloud:
 
     def _start_central(self):
         central = self.central
-        for switch in "mgmt", "tun", "ext":
+        for switch in "mgmt", "tun", "ext", "metal":
             central.run(f"ip link add {switch} up type bridge")
         central.run(f"ip address add {CENTRAL_IP}/24 dev mgmt")
 
@@ -157,12 +167,10 @@ class Cloud:
             # The userspace datapath receives no BFD packets while it installs flows.
             "set NB_Global . options:bfd-mult=60",
             "ls-add external",
-            "lsp-add external provnet",
-            "set Logical_Switch_Port provnet type=localnet addresses=unknown"
-            " options:network_name=physnet1",
+            *plan_localnet("external", "physnet1"),
         )
 
-    def _plug(self, host, switch):
+    def plug(self, host, switch):
         """Gives a host an interface on a physical switch, with the name of that switch."""
         port = f"{switch}-{host.name}"
         host.connect(switch, self.central, port)
@@ -170,7 +178,7 @@ class Cloud:
 
     def _use_vlan(self, vlan):
         """Replaces the external switch with one that learns addresses for each VLAN."""
-        self.nbctl(f"set Logical_Switch_Port provnet tag_request={vlan}")
+        self.nbctl(f"set Logical_Switch_Port physnet1 tag_request={vlan}")
         central = self.central
         central.run("ip link delete ext")
         start_switch(central)
@@ -180,7 +188,7 @@ class Cloud:
             central.run(f"ovs-vsctl add-port br-ext ext-{gateway.name} trunks={vlan}")
 
     def _add_bridge(self, host, switch):
-        self._plug(host, switch)
+        self.plug(host, switch)
         host.run(
             f"ovs-vsctl add-br br-{switch} -- set Bridge br-{switch} datapath_type=netdev"
             f" -- add-port br-{switch} {switch}"
@@ -191,7 +199,7 @@ class Cloud:
         number = 1 + len(self.node_ips)
         encap_ip = IPv4Address("198.51.100.0") + number
         self.node_ips[host] = f"192.0.2.{number}"
-        self._plug(host, "mgmt")
+        self.plug(host, "mgmt")
         host.run(f"ip address add {self.node_ips[host]}/24 dev mgmt")
 
         start_switch(host)
@@ -217,7 +225,9 @@ class Cloud:
     def _add_gateway(self, name):
         host = self._add_chassis(name)
         self._add_bridge(host, "ext")
-        host.run("ovs-vsctl set Open_vSwitch . external_ids:ovn-bridge-mappings=physnet1:br-ext")
+        self._add_bridge(host, "metal")
+        mappings = "physnet1:br-ext,physnet2:br-metal"
+        host.run(f"ovs-vsctl set Open_vSwitch . external_ids:ovn-bridge-mappings={mappings}")
         return host
 
     def _create_routers(self):

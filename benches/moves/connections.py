@@ -30,7 +30,7 @@ def fill(cloud: Cloud, count: int) -> None:
             offset, index = divmod(number, len(cloud.routers))
             router, port = cloud.routers[index], FIRST_PORT + offset
             lines.write(
-                f"-I -w {zones[f'ct-zone-{router.name}_snat']} -t 86400 -u SEEN_REPLY,ASSURED"
+                f"-I -w {zones[f'ct-zone-{router.row}_snat']} -t 86400 -u SEEN_REPLY,ASSURED"
                 f" -s {router.snat_workload_ip} -d {UPSTREAM_IP} -p tcp --sport {port} --dport 80"
                 f" --state ESTABLISHED -n {router.external_ip}:{port}\n"
             )

@@ -5,7 +5,8 @@ Columns, in seconds where they are times:
   outbound   the mean and the longest gap of the flows through SNAT, where the gap of a flow is
              the longest time between two of its replies
   inbound    the same for the floating IPs of routers that send nothing by themselves
-  idle       the longest gap before the move, which is the resolution of the other two
+  metal, VM  the gaps of a bare-metal host and of a virtual machine behind the same router
+  idle       the longest gap before the move, which is the resolution of the others
   batches    transactions that changed priorities
   measured   those that moved a router with traffic
   entries    the conntrack entries on the gateways that have the ports afterwards
@@ -15,12 +16,14 @@ import argparse
 import signal
 import sys
 import time
+from collections.abc import Iterable
 from pathlib import Path
 from statistics import mean
 
 import cluster
 import connections
 from cloud import ACTIVE_PRIORITY, Cloud
+from failures import fail_gateway, fail_uplink
 from hosts import hide_namespaces, wait_until
 from traffic import Traffic
 
@@ -29,7 +32,7 @@ AFTER_SECONDS = 10
 # Together with the above, this covers the hold-down time of a parked gateway.
 IDLE_SECONDS = 5
 DIRECTIONS = "outbound", "inbound"
-ROW = "{:16} {:5} {:>9} {:>13} {:>13} {:>6} {:>8} {:>9} {:>8}"
+ROW = "{:16} {:5} {:>9} {:>13} {:>13} {:>13} {:>6} {:>8} {:>9} {:>8}"
 
 
 def move_in_one_transaction(cloud, _binary, is_return):
@@ -42,13 +45,15 @@ def move_with_ovn_chassis(cloud, binary, is_return):
     cloud.central.run(f"{binary} {command} {cloud.gateways[0].name} --timeout=0")
 
 
-STRATEGIES = {"one-transaction": move_in_one_transaction, "ovn-chassis": move_with_ovn_chassis}
+BASELINES = {"one-transaction": move_in_one_transaction, "bfd-failover": fail_gateway}
+STRATEGIES = BASELINES | {"ovn-chassis": move_with_ovn_chassis, "uplink-failover": fail_uplink}
 
 
 def wait_for_ports(cloud, gateways):
     """Waits until these gateways have all ports, and every chassis has the flows for that."""
     cloud.wait_for_flows()
-    wait_until("the ports", lambda: sum(map(cloud.count_ports, gateways)) == len(cloud.routers))
+    count = len(cloud.routers)
+    wait_until("the ports", lambda: sum(map(cloud.count_ports, gateways)) == count, interval=2)
     cloud.wait_for_flows()
 
 
@@ -72,6 +77,7 @@ def measure(cloud, traffic, binary, strategy, is_return):
         "back" if is_return else "away",
         f"{duration:.1f}",
         *(f"{mean(of_flows):.2f}, {max(of_flows):.2f}" for of_flows in gaps),
+        ", ".join(f"{flow.longest_gap(start, end):.2f}" for flow in traffic.neighbors),
         f"{idle:.2f}",
         len(batches),
         sum(map(traffic.covers, batches)),
@@ -104,6 +110,7 @@ def main():
 
     cloud = Cloud(arguments.directory, arguments.routers, arguments.successors, arguments.vlan)
     traffic = Traffic(cloud)
+    traffic.add_bare_metal(cloud)
     wait_for_ports(cloud, cloud.gateways[:1])
     traffic.start()
     wait_until("traffic in all flows", traffic.is_steady)
@@ -111,8 +118,6 @@ def main():
         connections.fill(cloud, arguments.connections)
         for gateway in cloud.gateways:
             connections.disguise_datapath(gateway)
-    # The baseline shares the processors with these processes too.
-    cluster.install(cloud, arguments.binary, has_transfers=arguments.connections > 0)
     time.sleep(AFTER_SECONDS)
 
     version = cloud.central.run("ovn-controller --version").split()[1]
@@ -121,10 +126,18 @@ def main():
     print(f"Userspace datapath, bfd-mult=60, {arguments.connections} conntrack entries")
     print("Gaps: mean, longest")
     counts = "batches", "measured", "entries"
-    print(ROW.format("strategy", "move", "duration", *DIRECTIONS, "idle", *counts))
-    for strategy in arguments.strategies * arguments.repetitions:
-        for is_return in False, True:
-            print(measure(cloud, traffic, arguments.binary, strategy, is_return))
+    print(ROW.format("strategy", "move", "duration", *DIRECTIONS, "metal, VM", "idle", *counts))
+
+    def measure_all(strategies: Iterable[str]) -> None:
+        for strategy in list(strategies) * arguments.repetitions:
+            for is_return in False, True:
+                print(measure(cloud, traffic, arguments.binary, strategy, is_return))
+
+    # The baselines run first, because ovn-chassis would announce the ports that they move.
+    measure_all(strategy for strategy in arguments.strategies if strategy in BASELINES)
+    cluster.install(cloud, arguments.binary, has_transfers=arguments.connections > 0)
+    time.sleep(AFTER_SECONDS)
+    measure_all(strategy for strategy in arguments.strategies if strategy not in BASELINES)
 
 
 if __name__ == "__main__":

@@ -4,7 +4,8 @@ import re
 import time
 from itertools import pairwise
 
-from cloud import UPSTREAM_IP
+import bare_metal
+from cloud import UPSTREAM_IP, Cloud
 
 # With this many, every batch after the first has a flow in each direction.
 MAX_FLOWS = 32
@@ -26,6 +27,9 @@ class Flow:
         self._log = None
         if direction == "outbound":
             self._sender = cloud.add_workload(router, router.snat_workload_ip)
+            self._target = UPSTREAM_IP
+        elif direction == "bare-metal":
+            self._sender = bare_metal.add_host(cloud, router)
             self._target = UPSTREAM_IP
         else:
             cloud.add_workload(router, router.floating_workload_ip)
@@ -56,6 +60,12 @@ class Traffic:
         for index in range(count):
             router = cloud.routers[index * (len(cloud.routers) - 1) // (count - 1)]
             self.flows.append(Flow(cloud, router, "inbound" if index % 2 else "outbound"))
+
+    def add_bare_metal(self, cloud: Cloud) -> None:
+        """`neighbors` become its flow and that of a virtual machine behind the same router."""
+        machine = self.flows[len(self.flows) // 4 * 2]
+        self.flows.append(Flow(cloud, machine.router, "bare-metal"))
+        self.neighbors = self.flows[-1], machine
 
     def start(self):
         for flow in self.flows:
