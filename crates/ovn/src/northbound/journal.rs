@@ -1,14 +1,26 @@
 //! The gateway ports that have changed lately, so that a reader need not look at the others.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 const CAPACITY: usize = 1000;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Journal {
-    /// The number of entries before the oldest one.
+    /// The position of the oldest entry.
     forgotten: usize,
     ports: VecDeque<String>,
+}
+
+impl Default for Journal {
+    /// Each has a range of positions of its own, because a reader outlives a connection.
+    fn default() -> Self {
+        static NEXT_RANGE: AtomicUsize = AtomicUsize::new(0);
+        Self {
+            forgotten: NEXT_RANGE.fetch_add(1 << 40, Ordering::Relaxed),
+            ports: VecDeque::new(),
+        }
+    }
 }
 
 impl Journal {
@@ -44,9 +56,12 @@ mod tests {
     #[test]
     fn reader_learns_that_it_has_missed_changes() {
         let mut journal = Journal::default();
+        let start = journal.position();
+        assert!(Journal::default().since(start).is_none());
+
         (0..=CAPACITY).for_each(|number| journal.record(number.to_string()));
-        assert!(journal.since(0).is_none());
-        assert_eq!(journal.since(1).unwrap().next().unwrap(), "1");
+        assert!(journal.since(start).is_none());
+        assert_eq!(journal.since(start + 1).unwrap().next().unwrap(), "1");
 
         let position = journal.position();
         assert_eq!(journal.since(position).unwrap().count(), 0);

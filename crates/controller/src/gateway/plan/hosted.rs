@@ -8,7 +8,7 @@ use ovn_chassis_api::GatewayPorts;
 use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::lists::format_name_list;
 use ovn_chassis_ovn::indexed::NotSynced;
-use ovn_chassis_ovn::northbound::GatewayIndex;
+use ovn_chassis_ovn::northbound::{GatewayIndex, GatewayPort};
 use ovn_chassis_ovsdb::Uuid;
 
 use super::{Basis, Source};
@@ -21,7 +21,8 @@ const MAX_SUCCESSORS: usize = 64;
 
 #[derive(Debug)]
 struct Port {
-    router: Option<Uuid>,
+    /// See [`list_ties`].
+    ties: Vec<Uuid>,
     successor: Option<SystemId>,
 }
 
@@ -68,7 +69,7 @@ impl HostedPorts {
         for port in &view.ports {
             let successor = plan.successors.get(&port.name).and_then(|ids| ids.first());
             let planned = Port {
-                router: port.router,
+                ties: list_ties(port),
                 successor: successor.cloned(),
             };
             if !port.candidates.is_empty() {
@@ -82,7 +83,7 @@ impl HostedPorts {
         Ok(view.ports.len())
     }
 
-    /// Forgets the ports that have left or changed, and the others of their routers. Returns the
+    /// Forgets the ports that have left or changed, and those that are tied to them. Returns the
     /// `bound` ports that are unknown then.
     fn forget_changed(
         &mut self,
@@ -98,13 +99,19 @@ impl HostedPorts {
 
         let is_outdated = |name: &String| changed.contains(name) || !bound.contains(name);
         let old = self.ports.iter().filter(|(name, _)| is_outdated(name));
-        let old = old.map(|(_, port)| port.router);
-        let new = changed.iter().map(|name| index.find_port(name)?.router);
-        let routers = BTreeSet::from_iter(old.chain(new).flatten());
+        let old = old.flat_map(|(_, port)| port.ties.clone());
+        let new = changed.iter().filter_map(|name| index.find_port(name));
+        let mut ties = BTreeSet::from_iter(old.chain(new.flat_map(|port| list_ties(&port))));
 
-        self.ports.retain(|name, port| {
-            !is_outdated(name) && port.router.is_none_or(|router| !routers.contains(&router))
-        });
+        self.ports.retain(|name, _| !is_outdated(name));
+        loop {
+            let is_tied = |_: &_, port: &mut Port| port.ties.iter().any(|tie| ties.contains(tie));
+            let tied = Vec::from_iter(self.ports.extract_if(.., is_tied));
+            if tied.is_empty() {
+                break;
+            }
+            ties.extend(tied.into_iter().flat_map(|(_, port)| port.ties));
+        }
         let unknown = bound.iter().filter(|name| !self.ports.contains_key(*name));
         unknown.cloned().collect()
     }
@@ -131,4 +138,10 @@ impl HostedPorts {
         });
         groups.collect()
     }
+}
+
+/// Ports are planned together if they share one of these: their router, or the rows of a group.
+fn list_ties(port: &GatewayPort) -> Vec<Uuid> {
+    let rows = port.candidates.iter().map(|candidate| candidate.row);
+    rows.chain(port.router).collect()
 }

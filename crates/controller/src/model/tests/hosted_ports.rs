@@ -67,6 +67,24 @@ fn ports_of_one_router_are_planned_together() {
 }
 
 #[test]
+fn ports_that_share_their_rows_are_planned_together() {
+    let (mut simulation, mut hosted) = six_ports();
+    let databases = &mut simulation.world.databases;
+    let shared = databases.ports[0].rows.iter().map(|(_, row)| row.row);
+    let port = Row::new()
+        .with("name", "lrp-1")
+        .with("mac", "0a:00:00:00:00:01")
+        .with("peer", Datum::empty())
+        .with("gateway_chassis", Datum::set(shared))
+        .with("ha_chassis_group", Datum::empty());
+    databases
+        .northbound
+        .put("Logical_Router_Port", 1, Some(port));
+
+    assert_eq!(update(&mut hosted, &simulation), (2, "n01: 6".into()));
+}
+
+#[test]
 fn all_ports_are_planned_when_a_successor_changes() {
     let (mut simulation, mut hosted) = six_ports();
 
