@@ -24,6 +24,8 @@ pub struct Registration {
     pub hostname: String,
     /// The physical networks in the chassis' bridge mappings.
     pub networks: BTreeSet<String>,
+    /// Those on which it sends from a MAC address of its own, instead of a router's.
+    pub networks_with_mac: BTreeSet<String>,
 }
 
 /// Indexes chassis by name and tunnel address, and gateway ports by chassis.
@@ -51,12 +53,12 @@ pub struct ChassisIndex {
     routers: BTreeMap<String, Uuid>,
 }
 
-/// Parses the physical networks from `other_config`, or from `external_ids` for older releases.
-fn parse_physical_networks(row: &Row) -> Result<BTreeSet<String>, ValueError> {
-    const KEY: &str = "ovn-bridge-mappings";
+/// Parses the physical networks of a mapping in `other_config`, or in `external_ids` for older
+/// releases.
+fn parse_physical_networks(row: &Row, key: &str) -> Result<BTreeSet<String>, ValueError> {
     let text = row
-        .map_entry("other_config", KEY)?
-        .or(row.map_entry("external_ids", KEY)?)
+        .map_entry("other_config", key)?
+        .or(row.map_entry("external_ids", key)?)
         .unwrap_or_default();
     let networks = parse_bridge_mappings(text).map(|(network, _)| network.to_owned());
     Ok(networks.collect())
@@ -206,7 +208,8 @@ impl ChassisIndex {
             let registration = Registration {
                 uuid,
                 hostname: row.text("hostname")?.to_owned(),
-                networks: parse_physical_networks(row)?,
+                networks: parse_physical_networks(row, "ovn-bridge-mappings")?,
+                networks_with_mac: parse_physical_networks(row, "ovn-chassis-mac-mappings")?,
             };
             set_entry(&mut self.registered, name.clone(), registration, present);
         }

@@ -5,7 +5,6 @@
 mod copies;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::links::{Links, linked, set_entry, set_link};
@@ -13,7 +12,7 @@ use ovn_chassis_ovsdb::{Change, Condition, Datum, MonitorRequest, Row, Uuid, Val
 
 use super::journal::Journal;
 use super::priority::MIN_PRIORITY;
-use super::topology::{DATAPATH_TABLES, FOLLOWS_GATEWAY, Localnet, Topology};
+use super::topology::{Address, DATAPATH_TABLES, FOLLOWS_GATEWAY, Topology};
 use super::view::{CANDIDATE_TABLES, Candidate, GatewayPort, GatewayView, Markers};
 use crate::indexed::{Affected, Index};
 
@@ -288,8 +287,8 @@ impl GatewayIndex {
         linked(&self.ports_by_name, name).find_map(|uuid| self.port(*uuid))
     }
 
-    /// What the host of the named gateway port has to announce: MAC addresses and their networks.
-    pub fn addresses(&self, name: &str) -> impl Iterator<Item = (&String, &Arc<Localnet>)> {
+    /// The MAC addresses that move with the named gateway port.
+    pub fn addresses(&self, name: &str) -> impl Iterator<Item = Address<'_>> {
         linked(&self.ports_by_name, name).flat_map(|port| self.topology.addresses(*port))
     }
 

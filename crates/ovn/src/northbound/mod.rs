@@ -16,7 +16,7 @@ pub use journal::Journal;
 pub use pins::fetch_pins;
 pub use plan::{find_overtaking, plan_lowering, plan_restoration};
 pub use priority::{Step, commit_steps};
-pub use topology::{Localnet, Topology};
+pub use topology::{Address, Localnet, Topology};
 pub use view::{Candidate, GatewayPort, GatewayView};
 
 use std::time::Duration;

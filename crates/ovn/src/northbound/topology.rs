@@ -24,6 +24,15 @@ pub struct Localnet {
     pub vlan: Option<i64>,
 }
 
+/// The MAC address of a router port on one segment of its network.
+#[derive(Debug)]
+pub struct Address<'a> {
+    pub mac: &'a str,
+    pub localnet: &'a Localnet,
+    /// Otherwise the port only follows the router's gateway port.
+    pub is_gateway: bool,
+}
+
 /// A logical switch port of type `router`.
 #[derive(Debug, Clone)]
 struct Attachment {
@@ -209,10 +218,7 @@ impl Topology {
 
     /// The MAC addresses that move with a router's gateway port, on each segment of their networks.
     /// A router and a switch port can each decline to have them announced.
-    pub(super) fn addresses(
-        &self,
-        gateway_port: Uuid,
-    ) -> impl Iterator<Item = (&String, &Arc<Localnet>)> {
+    pub(super) fn addresses(&self, gateway_port: Uuid) -> impl Iterator<Item = Address<'_>> {
         let router = self.owner_of(gateway_port);
         let router = router.and_then(|router| self.routers.get(&router));
         let is_silent = router.is_some_and(|router| router.is_silent);
@@ -228,7 +234,11 @@ impl Topology {
             let peer = self.attachments.get(&port.name);
             let peer = peer.filter(|peer| !is_silent && !peer.is_silent);
             let localnets = peer.into_iter().flat_map(|peer| self.switched(peer.port));
-            localnets.map(|localnet| (&port.mac, localnet))
+            localnets.map(|localnet| Address {
+                mac: &port.mac,
+                localnet,
+                is_gateway: port.is_gateway,
+            })
         })
     }
 }

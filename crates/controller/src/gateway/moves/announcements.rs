@@ -12,6 +12,7 @@ use std::time::Instant;
 
 use ovn_chassis_api::ids::SystemId;
 use ovn_chassis_api::{ANNOUNCEMENT_LIFETIME, Announcement, MAX_ANNOUNCEMENTS};
+use ovn_chassis_ovn::northbound::{Address, GatewayIndex};
 
 use crate::gateway::cloud::Cloud;
 use crate::gateway::wait::{Requeue, time_until};
@@ -40,9 +41,17 @@ impl Arrivals {
         let last_expiry = self.recent.values().max();
         requeue.within(last_expiry.and_then(|expiry| time_until(*expiry, now)));
 
-        let ports = self.recent.keys();
-        let announcements = ports.filter_map(|port| read_announcements(cloud, port));
-        announcements.flatten().take(MAX_ANNOUNCEMENTS).collect()
+        let own = cloud.southbound(|index| Some(index.registered(id)?.networks_with_mac.clone()));
+        let announcements = own.ok().flatten().and_then(|own| {
+            let read = |index: &GatewayIndex| {
+                select(
+                    self.recent.keys().flat_map(|port| index.addresses(port)),
+                    &own,
+                )
+            };
+            cloud.northbound(read).ok()
+        });
+        announcements.unwrap_or_default()
     }
 
     fn record(&mut self, hosted: &BTreeSet<String>, now: Instant) {
@@ -60,14 +69,56 @@ impl Arrivals {
 
 /// Returns one for each address and each segment of its network. The agent skips those that its node
 /// is not connected to.
-fn read_announcements(cloud: &impl Cloud, port: &str) -> Option<Vec<Announcement>> {
-    let announcements = cloud.northbound(|index| {
-        let addresses = index.addresses(port).map(|(mac, localnet)| Announcement {
-            localnet_port: localnet.name.clone(),
-            vlan: localnet.vlan.and_then(|vlan| vlan.try_into().ok()),
-            mac: mac.clone(),
-        });
-        addresses.collect()
+///
+/// Where the gateway sends from a MAC address of its own, the switches never learn that of a tenant
+/// network's router port. If they did, OVN could not correct it after the next move.
+fn select<'a>(
+    addresses: impl Iterator<Item = Address<'a>>,
+    networks_with_mac: &BTreeSet<String>,
+) -> Vec<Announcement> {
+    let (gateways, mut others): (Vec<_>, Vec<_>) = addresses.partition(|a| a.is_gateway);
+    others.retain(|address| !networks_with_mac.contains(&address.localnet.network));
+
+    let addresses = gateways.into_iter().chain(others).take(MAX_ANNOUNCEMENTS);
+    let announcements = addresses.map(|Address { mac, localnet, .. }| Announcement {
+        localnet_port: localnet.name.clone(),
+        vlan: localnet.vlan.and_then(|vlan| vlan.try_into().ok()),
+        mac: mac.to_owned(),
     });
-    announcements.ok()
+    announcements.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use ovn_chassis_ovn::northbound::Localnet;
+
+    use super::*;
+
+    /// Returns the announced addresses of routers that have one VLAN tenant network each.
+    fn announce(routers: usize, network_with_mac: &str) -> Vec<String> {
+        let localnet = Localnet {
+            network: "physnet1".to_owned(),
+            ..Localnet::default()
+        };
+        let ports = std::iter::repeat_n([("external", true), ("tenant", false)], routers);
+        let addresses = ports.flatten().map(|(mac, is_gateway)| Address {
+            mac,
+            localnet: &localnet,
+            is_gateway,
+        });
+        let selected = select(addresses, &[network_with_mac.to_owned()].into());
+        Vec::from_iter(selected.into_iter().map(|announcement| announcement.mac))
+    }
+
+    #[test]
+    fn address_that_a_chassis_mac_replaces_is_not_announced() {
+        assert_eq!(announce(1, "physnet1"), ["external"]);
+        assert_eq!(announce(1, "physnet2"), ["external", "tenant"]);
+    }
+
+    #[test]
+    fn tenant_networks_displace_no_gateway_port() {
+        let announced = announce(MAX_ANNOUNCEMENTS, "physnet2");
+        assert_eq!(announced, ["external"; MAX_ANNOUNCEMENTS]);
+    }
 }

@@ -252,7 +252,7 @@ fn with_tenant_network() -> Database<GatewayIndex> {
 
 fn addresses(northbound: &Database<GatewayIndex>) -> Vec<String> {
     let addresses = northbound.index.addresses("own");
-    Vec::from_iter(addresses.map(|(mac, localnet)| format!("{mac} on {}", localnet.name)))
+    Vec::from_iter(addresses.map(|address| format!("{} on {}", address.mac, address.localnet.name)))
 }
 
 #[test]
