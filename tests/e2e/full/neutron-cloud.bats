@@ -7,9 +7,10 @@
 source "$BATS_TEST_DIRNAME/../sidecar.bash"
 
 # All but the bare-metal host are in a security group. vm3 and the floating IP have QoS rules.
-LASTING_KINDS=(download=2 remapped=2 ipv6=2 floating=2 forwarded=2 balanced=24 vlan=2 bare-metal=2)
-# An idle UDP entry expires sooner than a rollout ends. A restart flushes the zone of a subport.
-KINDS=("${LASTING_KINDS[@]}" udp=2 subport=2)
+LASTING_KINDS=(download=2 remapped=2 udp=2 ipv6=2 floating=2 forwarded=2 balanced=24 vlan=2
+  bare-metal=2)
+# A restart flushes the zone of a subport.
+KINDS=("${LASTING_KINDS[@]}" subport=2)
 FLOWS=('geneve:vm3>outside' 'vlan:vlan>outside' 'bare-metal:bare-metal>outside')
 
 setup_file() {
@@ -88,6 +89,15 @@ hosts_ports() {
 
 assert_flows_lose() { assert_loss "geneve=$1" "vlan=$1" "bare-metal=$1"; }
 
+# check_or_keep_alive COMMAND...: for `eventually`. The kernel forgets a short UDP exchange after
+# 30 s of silence. A connection that fails here stays failed for assert_connections_work.
+check_or_keep_alive() {
+  "$@" && return
+  sleep 5
+  connections check 60
+  return 1
+}
+
 @test "every kind of connection survives a park and its return" {
   start_flows "${FLOWS[@]}"
   open_connections "${KINDS[@]}"
@@ -114,19 +124,20 @@ assert_flows_lose() { assert_loss "geneve=$1" "vlan=$1" "bare-metal=$1"; }
   assert_connections_work
   set_carrier node-a up
 
-  eventually 180 'the ports return' hosts_ports node-a
+  eventually 180 'the ports return' check_or_keep_alive hosts_ports node-a
   wait_for_phase node-a Active
   assert_connections_work
   assert_flows_lose "$MAX_FAILOVER_LOSS"
 }
 
-@test "the TCP connections, except those of a subport, survive a rollout" {
+@test "every kind of connection, except that of a subport, survives a rollout" {
   k rollout status daemonset/chassis --timeout=900s
   open_connections "${LASTING_KINDS[@]}"
 
   k rollout restart daemonset/chassis
-  k rollout status daemonset/chassis --timeout=900s
-  eventually 180 'the ports return' hosts_ports node-a
+  eventually 900 'the rollout ends' check_or_keep_alive \
+    k rollout status daemonset/chassis --timeout=5s
+  eventually 180 'the ports return' check_or_keep_alive hosts_ports node-a
   wait_for_phase node-a Active
 
   assert_connections_work
