@@ -97,6 +97,7 @@ impl Index for GatewayIndex {
     }
 
     fn apply(&mut self, change: &Change, affected: &mut Affected) {
+        let mut ports = BTreeSet::from_iter(self.ports_using(&change.uuid).cloned());
         if DATAPATH_TABLES.contains(&&*change.table) {
             self.topology.update_datapath(change);
         } else {
@@ -104,9 +105,8 @@ impl Index for GatewayIndex {
         }
         self.update_stale_copies(change.uuid);
 
-        let users = self.users_of(&change.uuid).chain([&change.uuid]);
-        let ports = users.filter_map(|user| self.parents.get(user)?.port.clone());
-        for port in Vec::from_iter(ports) {
+        ports.extend(self.ports_using(&change.uuid).cloned());
+        for port in ports {
             self.journal.record(port);
         }
     }
@@ -163,11 +163,7 @@ impl GatewayIndex {
         if CANDIDATE_TABLES.contains(&table) {
             self.set_candidate(parse_candidate(table, uuid, row)?, present);
         } else {
-            let parent = parse_parent(table, row)?;
-            if let Some(port) = parent.port.clone().filter(|_| !present) {
-                self.journal.record(port);
-            }
-            self.set_parent(uuid, parent, present);
+            self.set_parent(uuid, parse_parent(table, row)?, present);
         }
         Ok(before_removal.unwrap_or_else(|| self.related_chassis(uuid)))
     }
@@ -240,6 +236,12 @@ impl GatewayIndex {
     fn users_of(&self, row: &Uuid) -> impl Iterator<Item = &Uuid> + use<'_> {
         let parents = linked(&self.referenced_by, row);
         parents.flat_map(|parent| linked(&self.referenced_by, parent).chain([parent]))
+    }
+
+    /// The names of the ports that refer to a row, or the name of that row if it is a port.
+    fn ports_using<'a>(&'a self, row: &'a Uuid) -> impl Iterator<Item = &'a String> {
+        let users = self.users_of(row).chain([row]);
+        users.filter_map(|user| self.parents.get(user)?.port.as_ref())
     }
 
     /// The candidates of a port or group, including those of the port's group.
