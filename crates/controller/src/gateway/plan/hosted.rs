@@ -47,6 +47,9 @@ impl HostedPorts {
     pub fn update(&mut self, source: &Source<'_, impl Cloud>) -> Result<usize, NotSynced> {
         let Source { cloud, id, .. } = *source;
         let bound = cloud.southbound(|index| index.ports_on(id).clone())?;
+        if !self.faults.is_empty() || self.is_provisional {
+            self.ports.clear();
+        }
         let (position, changed) = cloud.northbound(|index| {
             let position = index.journal().position();
             (position, self.forget_changed(index, &bound))
@@ -61,7 +64,7 @@ impl HostedPorts {
         };
 
         let (mut basis, mut view) = read(&changed)?;
-        if self.basis.as_ref() != Some(&basis) || !self.faults.is_empty() || self.is_provisional {
+        if self.basis.as_ref() != Some(&basis) && changed != bound {
             (basis, view) = read(&bound)?;
         }
         let plan = basis.plan(&view, &bound);
