@@ -3,6 +3,7 @@
 //! It is updated row by row, so the cost of a change does not depend on the number of ports.
 
 mod copies;
+mod views;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +14,7 @@ use ovn_chassis_ovsdb::{Change, Condition, Datum, MonitorRequest, Row, Uuid, Val
 use super::journal::Journal;
 use super::priority::MIN_PRIORITY;
 use super::topology::{Address, DATAPATH_TABLES, FOLLOWS_GATEWAY, Topology};
-use super::view::{CANDIDATE_TABLES, Candidate, GatewayPort, GatewayView, Markers};
+use super::view::{CANDIDATE_TABLES, Candidate, GatewayPort, Markers};
 use crate::indexed::{Affected, Index};
 
 /// A port, which references `Gateway_Chassis` rows and a group, or a group, which references
@@ -37,6 +38,8 @@ pub struct GatewayIndex {
     rows_by_chassis: Links<SystemId, Uuid>,
     /// The rows that record an original priority.
     lowered: Links<SystemId, Uuid>,
+    /// The rows that are not [`Candidate::is_lowered`].
+    unlowered: Links<SystemId, Uuid>,
     raised_for: Links<SystemId, Uuid>,
     /// The number of ports and groups that list both chassis.
     peers: BTreeMap<SystemId, BTreeMap<SystemId, isize>>,
@@ -178,6 +181,9 @@ impl GatewayIndex {
         if row.markers.original.is_some() {
             set_link(&mut self.lowered, chassis.clone(), uuid, present);
         }
+        if !row.is_lowered() {
+            set_link(&mut self.unlowered, chassis.clone(), uuid, present);
+        }
         if let Some(other) = raised_for(&row) {
             set_link(&mut self.raised_for, other, uuid, present);
         }
@@ -274,9 +280,14 @@ impl GatewayIndex {
 
     /// Whether the chassis is a candidate for any port.
     pub fn is_candidate(&self, chassis: &SystemId) -> bool {
+        self.ports_of(chassis)
+            .any(|port| !port.candidates.is_empty())
+    }
+
+    /// The ports that refer to a row of the chassis, once for each such row.
+    pub fn ports_of(&self, chassis: &SystemId) -> impl Iterator<Item = GatewayPort> {
         let users = linked(&self.rows_by_chassis, chassis).flat_map(|row| self.users_of(row));
-        let mut ports = users.filter_map(|uuid| self.port(*uuid));
-        ports.any(|port| !port.candidates.is_empty())
+        users.filter_map(|uuid| self.port(*uuid))
     }
 
     /// Whether there is a gateway port of this name. It may have no candidates.
@@ -344,64 +355,6 @@ impl GatewayIndex {
             || self.stale_copies.values().any(|all| all.contains(chassis))
     }
 
-    /// Takes a snapshot of the ports that list the chassis as a candidate, plus `extra_ports`.
-    pub fn view(&self, chassis: &SystemId, extra_ports: &BTreeSet<String>) -> GatewayView {
-        let own: Vec<Candidate> = self
-            .linked_rows(&self.rows_by_chassis, chassis)
-            .cloned()
-            .collect();
-
-        let mut references = Vec::new();
-        let mut parents = BTreeSet::<Uuid>::new();
-        for candidate in &own {
-            let lists = linked(&self.referenced_by, &candidate.row);
-            references.extend(lists.map(|list| (*list, candidate.clone())));
-            parents.extend(self.users_of(&candidate.row));
-        }
-        for name in extra_ports {
-            parents.extend(linked(&self.ports_by_name, name));
-        }
-
-        let copies = parents.iter().filter_map(|uuid| self.find_copy(*uuid));
-
-        let raised = self.linked_rows(&self.raised_for, chassis);
-        GatewayView {
-            chassis: chassis.clone(),
-            own,
-            references,
-            ports: self.sorted_ports(parents.iter()),
-            raised: raised.cloned().collect(),
-            copies: copies.collect(),
-        }
-    }
-
-    /// Takes a snapshot of these ports alone. That is enough to choose their successors.
-    pub fn partial_view(&self, chassis: &SystemId, names: &BTreeSet<String>) -> GatewayView {
-        let names = names.iter();
-        GatewayView {
-            chassis: chassis.clone(),
-            own: Vec::new(),
-            references: Vec::new(),
-            ports: self.sorted_ports(names.flat_map(|name| linked(&self.ports_by_name, name))),
-            raised: Vec::new(),
-            copies: Vec::new(),
-        }
-    }
-
-    fn sorted_ports<'a>(&self, uuids: impl Iterator<Item = &'a Uuid>) -> Vec<GatewayPort> {
-        let mut ports = Vec::from_iter(uuids.filter_map(|uuid| self.port(*uuid)));
-        ports.sort_by(|a, b| (a.is_external, &a.name).cmp(&(b.is_external, &b.name)));
-        ports
-    }
-
-    fn linked_rows<'a>(
-        &'a self,
-        links: &'a Links<SystemId, Uuid>,
-        chassis: &SystemId,
-    ) -> impl Iterator<Item = &'a Candidate> {
-        linked(links, chassis).filter_map(|uuid| self.rows.get(uuid))
-    }
-
     fn is_router_port(&self, uuid: Uuid) -> bool {
         let parent = self.parents.get(&uuid);
         parent.is_some_and(|parent| parent.is_router_port)
@@ -413,19 +366,24 @@ impl GatewayIndex {
         let rows = self.candidates(uuid).cloned();
         let mut port = GatewayPort::new(uuid, parent.port.clone()?, rows.collect());
 
+        port.router = self.router_of(uuid);
         if parent.is_router_port {
             port.segments
                 .extend(self.topology.routed(&port.name).cloned());
-            port.router = self.topology.owner_of(uuid);
         } else {
             port.segments.extend(self.topology.switched(uuid).cloned());
-            port.router = parent
-                .children
-                .first()
-                .and_then(|group| self.linked_router(*group));
             port.is_external = true;
         }
         Some(port)
+    }
+
+    /// See [`GatewayPort::router`].
+    fn router_of(&self, port: Uuid) -> Option<Uuid> {
+        let parent = self.parents.get(&port)?;
+        match parent.is_router_port {
+            true => self.topology.owner_of(port),
+            false => self.linked_router(*parent.children.first()?),
+        }
     }
 }
 

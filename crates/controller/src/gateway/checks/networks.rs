@@ -34,23 +34,25 @@ pub fn find_possibly_lost(cloud: &impl Cloud, node: &AssessedNode) -> BTreeSet<S
 
 fn select_used(index: &GatewayIndex, id: &SystemId, node: &AssessedNode) -> BTreeSet<String> {
     let failed = &node.health.failed_networks;
-    let ports = index.view(id, &BTreeSet::new()).ports;
-    let external = ports.iter().filter_map(|port| port.network(failed));
+    let is_external = |name: &String| {
+        let mut ports = index.ports_of(id);
+        ports.any(|port| port.network(failed) == Some(name))
+    };
 
     // A gateway also carries the traffic of the VLAN tenant networks behind its routers. OVN connects
     // these networks on each of their gateways.
     let topology = index.topology();
-    let internal = topology
-        .router_ports()
-        .filter(|port| !index.has_port(port))
-        .flat_map(|port| topology.routed(port))
-        .map(|segment| &segment.network)
-        .filter(|name| node.chassis_node.used_networks().contains(name));
+    let is_internal = |name: &String| {
+        let ports = topology.router_ports().filter(|port| !index.has_port(port));
+        let mut segments = ports.flat_map(|port| topology.routed(port));
+        node.chassis_node.used_networks().contains(name)
+            && segments.any(|segment| segment.network == *name)
+    };
 
-    let used = external.chain(internal);
-    used.filter(|name| failed.contains(*name))
-        .cloned()
-        .collect()
+    let used = failed
+        .iter()
+        .filter(|name| is_external(name) || is_internal(name));
+    used.cloned().collect()
 }
 
 /// Returns the physical networks that a chassis maps, or `None` if it is not known to be

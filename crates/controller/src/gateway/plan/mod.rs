@@ -70,7 +70,9 @@ impl<'a, C: Cloud> Source<'a, C> {
             cloud,
             id,
             now,
-            outage: find_outage(node, lost_networks, unmapped, || read_displaced(cloud, id)),
+            outage: find_outage(node, lost_networks, unmapped, || {
+                read_displaced(cloud, id).unwrap_or_default()
+            }),
             failures: failed_successors::current_failures(cloud, node),
             probe_failures,
             keeps_rows: chassis_node.keeps_rows(),
@@ -110,8 +112,14 @@ impl<'a, C: Cloud> Source<'a, C> {
         let bound = self.read_bound_ports(moving);
         // Another client may have removed the gateway row of a port that is still bound to the
         // chassis, so ports are also looked up by name.
-        let port_names = bound.iter().flatten().chain(moving).cloned().collect();
-        let view = cloud.northbound(|index| index.view(self.id, &port_names))?;
+        let view = cloud.northbound(|index| match &bound {
+            // A park changes a lowered row again only for a port that has yet to leave.
+            Ok(bound) if is_parking => index.remaining_view(self.id, bound),
+            _ => {
+                let names = bound.iter().flatten().chain(moving).cloned().collect();
+                index.view(self.id, &names)
+            }
+        })?;
 
         // Nothing can move without another candidate, so a restart proceeds without the Southbound.
         let is_only_candidate = !view.own.is_empty() && view.other_chassis().is_empty();
@@ -285,10 +293,9 @@ impl Basis {
     }
 }
 
-/// Returns the ports of a chassis, and the host of each one that has a Southbound row.
-fn read_hosts(cloud: &impl Cloud, id: &SystemId) -> Result<(GatewayView, Hosts), NotSynced> {
-    let view = cloud.northbound(|index| index.view(id, &BTreeSet::new()))?;
-    let hosts = cloud.southbound(|index| {
+/// Returns the host of each port that has a Southbound row.
+fn read_hosts(cloud: &impl Cloud, view: &GatewayView) -> Result<Hosts, NotSynced> {
+    cloud.southbound(|index| {
         let mut hosts = Hosts::new();
         for port in &view.ports {
             let host = index.bound_chassis(&port.name);
@@ -297,15 +304,19 @@ fn read_hosts(cloud: &impl Cloud, id: &SystemId) -> Result<(GatewayView, Hosts),
             }
         }
         hosts
-    })?;
-    Ok((view, hosts))
+    })
 }
 
 /// Returns the ports that are not bound to the chassis although it has the highest priority.
-fn read_displaced(cloud: &impl Cloud, id: &SystemId) -> Hosts {
-    let Ok((view, mut hosts)) = read_hosts(cloud, id) else {
-        return Hosts::new();
-    };
+fn read_displaced(cloud: &impl Cloud, id: &SystemId) -> Result<Hosts, NotSynced> {
+    // With a lowered row, the chassis can only miss a port that is bound nowhere.
+    let mut unbound: BTreeSet<_> =
+        cloud.southbound(|index| index.unbound_ports().cloned().collect())?;
+    let view = cloud.northbound(|index| {
+        unbound.retain(|port| index.row_of(port, id).is_some());
+        index.remaining_view(id, &unbound)
+    })?;
+    let mut hosts = read_hosts(cloud, &view)?;
     let is_registered = |id: &SystemId| read_mapped(cloud, id).is_some();
     let displaced = view.ports.iter().filter_map(|port| {
         let host = hosts.remove(&port.name)?;
@@ -320,7 +331,7 @@ fn read_displaced(cloud: &impl Cloud, id: &SystemId) -> Hosts {
         });
         (is_missing && !is_outranked).then(|| (port.name.clone(), host))
     });
-    displaced.collect()
+    Ok(displaced.collect())
 }
 
 /// Plans the return of a chassis' gateway ports.
@@ -329,6 +340,6 @@ fn read_displaced(cloud: &impl Cloud, id: &SystemId) -> Hosts {
 ///
 /// Fails while a database cannot be read.
 pub fn read_return_plan(cloud: &impl Cloud, id: &SystemId) -> Result<ReturnPlan, NotSynced> {
-    let (view, hosts) = read_hosts(cloud, id)?;
-    Ok(plan_return(&view, &hosts))
+    let view = cloud.northbound(|index| index.view(id, &BTreeSet::new()))?;
+    Ok(plan_return(&view, &read_hosts(cloud, &view)?))
 }

@@ -1,6 +1,10 @@
-//! The list of a gateway's ports follows every change, and plans only what that concerns.
+//! The plans for a gateway's ports follow every change, and cover only what that concerns.
 
+use std::collections::BTreeSet;
+
+use ovn_chassis_ovn::northbound::{Step, priority::Change};
 use ovn_chassis_ovsdb::{Datum, Row, Uuid};
+use rstest::rstest;
 
 use super::{Event, Simulation};
 use crate::gateway::cloud::Cloud;
@@ -92,4 +96,30 @@ fn all_ports_are_planned_when_a_successor_changes() {
     simulation.wait(5);
 
     assert_eq!(update(&mut hosted, &simulation), (6, "n02: 6".into()));
+}
+
+#[rstest]
+fn parked_gateway_plans_only_a_port_whose_priority_was_set_anew(#[values(0, 1)] host: usize) {
+    let (mut simulation, _) = six_ports();
+    let usual = simulation.world.databases.ports[4].rows[0].1.clone();
+    simulation.apply(&Event::Ask(0, Request::Park));
+    simulation.wait(30);
+
+    let change = Change {
+        old: usual.clone(),
+        new: usual,
+    };
+    simulation.world.databases.commit(&[Step::from(change)]);
+    simulation.world.databases.bind(4, Some(host));
+
+    let world = &simulation.world;
+    let cloud = View {
+        world,
+        started_at: 0,
+    };
+    let id = system_id(0);
+    let source = Source::new(&cloud, &cloud.node(&id).unwrap(), &id, world.now());
+    let plan = source.plan_remaining(&BTreeSet::new()).unwrap();
+    assert_eq!(Vec::from_iter(plan.successors.keys()), ["lrp-4"]);
+    assert_eq!(plan.lowering.len(), 1);
 }

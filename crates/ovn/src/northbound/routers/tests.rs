@@ -132,6 +132,23 @@ fn router_moves_and_returns_with_its_network(#[case] has_port: bool, #[case] por
 }
 
 #[rstest]
+fn remaining_view_has_all_of_a_router_or_nothing(#[values("lrp", "host")] bound: &str) {
+    let mut northbound = Northbound::with_router([3, 2, 1]);
+    northbound.write_group(NETWORK, [3, 2, 1]);
+    northbound.add_external_port();
+    let remaining = |northbound: &Northbound, ports: &[&str]| {
+        let ports = ports.iter().map(ToString::to_string).collect();
+        let index = &northbound.database.index;
+        index.remaining_view(&"gw1".into(), &ports)
+    };
+    assert_eq!(remaining(&northbound, &[]), northbound.view());
+
+    northbound.park();
+    assert_eq!(remaining(&northbound, &[]).ports, []);
+    assert_eq!(remaining(&northbound, &[bound]), northbound.view());
+}
+
+#[rstest]
 fn copy_from_a_park_returns(#[values(false, true)] has_port: bool) {
     let mut northbound = Northbound::with_router([3, 2, 1]);
     northbound.park();
