@@ -87,7 +87,7 @@ bench-transfer: packages tools ## Measure a transfer of 100,000 connections, and
 bench-moves: ## Measure gateway moves without an emulator (ROUTERS='10 300'; see benches/moves/run)
 	@benches/moves/run
 
-bench-move-cost: packages tools ## Measure the controller's work in a large cloud (ROUTERS='500 5000', VLANS=300)
+bench-move-cost: packages tools ## Measure the controller's work in a large cloud (ROUTERS='500 5000', VLANS=300, SWITCHES=)
 	tests/lab/build-binary
 	$(RUN_BENCHMARK) move_cost::
 

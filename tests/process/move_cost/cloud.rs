@@ -93,6 +93,11 @@ impl Databases {
         transact(&self.northbound.client, &plan);
     }
 
+    pub fn add_switch(&self) {
+        let plan = [Operation::insert("Logical_Switch", Row::new())];
+        transact(&self.northbound.client, &plan);
+    }
+
     /// Adds a router with one tenant network. The routers start on each gateway in turn.
     pub fn add_router(&mut self) {
         let number = self.bindings.len();

@@ -19,6 +19,8 @@ use crate::failover::report;
 use crate::scale::{CONTROLLER_ENV, node_name, simulate_heartbeats};
 
 const GATEWAYS: usize = 6;
+const PARKED: usize = 0;
+const FAILED: usize = 3;
 const NEW_ROUTERS: u32 = 10;
 /// Longer than the controller delays its reports.
 const SETTLE_DELAY: Duration = Duration::from_secs(3);
@@ -50,6 +52,21 @@ fn measure_cpu(world: &World, work: impl FnOnce()) -> f64 {
     (read_cpu_seconds(pid) - before) * 1000.0
 }
 
+/// Returns the milliseconds of CPU time that the controller uses for a new router.
+fn measure_new_router(world: &World, databases: &mut Databases, vacated: &[usize]) -> f64 {
+    let idle = measure_cpu(world, || sleep(SETTLE_DELAY * NEW_ROUTERS));
+    let busy = measure_cpu(world, || {
+        for _ in 0..NEW_ROUTERS {
+            databases.add_router();
+            sleep(SETTLE_DELAY);
+            for gateway in vacated {
+                databases.release_ports(*gateway);
+            }
+        }
+    });
+    (busy - idle) / f64::from(NEW_ROUTERS)
+}
+
 /// Plays OVN until a gateway has no ports. Returns how long that took, and the longest time that
 /// the Northbound database needed to answer meanwhile.
 fn wait_until_vacated(databases: &mut Databases, gateway: usize) -> (Duration, Duration) {
@@ -66,43 +83,40 @@ fn wait_until_vacated(databases: &mut Databases, gateway: usize) -> (Duration, D
     (start.elapsed(), longest_wait)
 }
 
-fn measure(routers: usize, vlans: i64) {
+/// Tenant networks without a router fill the cloud up to `switches`.
+fn measure(routers: usize, vlans: i64, switches: usize) {
     let (world, ids) = start_gateways();
     let heartbeats = simulate_heartbeats(world.kube.clone(), world.namespace.clone(), GATEWAYS);
     let heartbeats = runtime().spawn(heartbeats);
     let mut databases = Databases::new(&world, &ids);
     (1..=vlans).for_each(|tag| databases.add_vlan(tag));
     (0..routers).for_each(|_| databases.add_router());
+    (routers + vlans as usize..switches).for_each(|_| databases.add_switch());
     sleep(2 * SETTLE_DELAY);
 
-    let idle = measure_cpu(&world, || sleep(SETTLE_DELAY * NEW_ROUTERS));
-    let busy = measure_cpu(&world, || {
-        for _ in 0..NEW_ROUTERS {
-            databases.add_router();
-            sleep(SETTLE_DELAY);
-        }
-    });
-
-    let ports = databases.count_ports(0);
+    let new_router = measure_new_router(&world, &mut databases, &[]);
+    let ports = databases.count_ports(PARKED);
     let park = measure_cpu(&world, || {
-        annotate(&world, &node_name(0), PARK_ANNOTATION, Some("true"));
-        wait_until_vacated(&mut databases, 0);
+        annotate(&world, &node_name(PARKED), PARK_ANNOTATION, Some("true"));
+        wait_until_vacated(&mut databases, PARKED);
         sleep(SETTLE_DELAY);
     });
     println!(
-        "{routers} routers, {vlans} VLANs: {} MiB; CPU: {:.1} ms/s when idle, {:.0} ms for a new \
-         router, {:.2} ms for each of {ports} ports in a park",
+        "{routers} routers, {vlans} VLANs: {} MiB; CPU: {new_router:.0} ms for a new router, \
+         {:.2} ms for each of {ports} ports in a park, {:.0} ms for a new router after that",
         world.controllers[0].memory_kb("VmRSS") / 1024,
-        idle / (SETTLE_DELAY * NEW_ROUTERS).as_secs_f64(),
-        (busy - idle) / f64::from(NEW_ROUTERS),
         park / ports as f64,
+        measure_new_router(&world, &mut databases, &[PARKED]),
     );
 
-    let ports = databases.count_ports(3);
-    report(&world, &node_name(3), &["physnet1"]);
-    let (duration, longest_wait) = wait_until_vacated(&mut databases, 3);
+    let ports = databases.count_ports(FAILED);
+    report(&world, &node_name(FAILED), &["physnet1"]);
+    let (duration, longest_wait) = wait_until_vacated(&mut databases, FAILED);
+    sleep(SETTLE_DELAY);
     println!(
-        "  failover of {ports} ports: {duration:.2?}; another client waits {longest_wait:.2?}"
+        "  failover of {ports} ports: {duration:.2?}; another client waits {longest_wait:.2?}; \
+         CPU: {:.0} ms for a new router after that",
+        measure_new_router(&world, &mut databases, &[PARKED, FAILED]),
     );
     heartbeats.abort();
 }
@@ -120,7 +134,9 @@ fn read_sizes(variable: &str, default: &str) -> Vec<u16> {
 fn benchmark() {
     for routers in read_sizes("ROUTERS", "500 5000") {
         for vlans in read_sizes("VLANS", "300") {
-            measure(routers.into(), vlans.into());
+            for switches in read_sizes("SWITCHES", "0") {
+                measure(routers.into(), vlans.into(), switches.into());
+            }
         }
     }
 }
