@@ -2,7 +2,7 @@
 
 from ipaddress import IPv4Address
 
-from cloud import ACTIVE_PRIORITY, Cloud, Router, mac_for, plan_localnet
+from cloud import Cloud, Router, mac_for, plan_localnet
 from hosts import Host
 
 ADDRESS = IPv4Address("172.20.0.2")
@@ -11,8 +11,6 @@ ROUTER_ADDRESS = ADDRESS - 1
 
 def add_host(cloud: Cloud, router: Router) -> Host:
     """The cloud can have only one."""
-    find = f"ovn-nbctl lrp-get-gateway-chassis {router.port}"
-    ranking = [line.split()[0].rpartition("-")[2] for line in cloud.central.run(find).splitlines()]
     owner = f"""'external_ids:"neutron:router_id"={router.name}'"""
     group = cloud.nbctl(f"create HA_Chassis_Group name={router.name} {owner}").strip()
     router.has_bare_metal = True
@@ -27,10 +25,7 @@ def add_host(cloud: Cloud, router: Router) -> Host:
         f"lsp-add {switch} metal",
         f"lsp-set-addresses metal '{mac_for(ADDRESS)} {ADDRESS}'",
         f"set Logical_Switch_Port metal type=external ha_chassis_group={group}",
-        *(
-            router.plan_priority(gateway, ACTIVE_PRIORITY - ranking.index(gateway.name))
-            for gateway in cloud.gateways
-        ),
+        *router.plan_priorities(),
     )
 
     host = Host(cloud.directory, "metal")

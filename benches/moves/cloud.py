@@ -29,9 +29,9 @@ def plan_localnet(switch: str, network: str) -> list[str]:
 
 
 class Router:
-    """A router with SNAT, one tenant network and one floating IP."""
+    """A router with SNAT, one tenant network and one floating IP. Its first gateway is active."""
 
-    def __init__(self, number):
+    def __init__(self, number, gateways):
         # The controller moves ports in the order of their names.
         self.name = f"r{number:05}"
         self.row = f"neutron-{self.name}"
@@ -42,10 +42,11 @@ class Router:
         self.internal_ip = self.subnet + 1
         self.snat_workload_ip = self.subnet + 2
         self.floating_workload_ip = self.subnet + 3
+        self.gateways = gateways
         self.has_bare_metal = False
 
-    def plan(self, gateways):
-        """Returns the ovn-nbctl commands that create it. The first gateway is the active one."""
+    def plan(self):
+        """Returns the ovn-nbctl commands that create it."""
         name = self.name
         commands = [
             f"lr-add {self.row}",
@@ -59,9 +60,11 @@ class Router:
             f"lr-nat-add {self.row} snat {self.external_ip} {self.subnet}/24",
             f"lr-nat-add {self.row} dnat_and_snat {self.floating_ip} {self.floating_workload_ip}",
         ]
-        for rank, gateway in enumerate(gateways):
-            commands.append(self.plan_priority(gateway, ACTIVE_PRIORITY - rank))
-        return commands
+        return commands + self.plan_priorities()
+
+    def plan_priorities(self) -> list[str]:
+        ranking = enumerate(self.gateways)
+        return [self.plan_priority(gateway, ACTIVE_PRIORITY - rank) for rank, gateway in ranking]
 
     def plan_priority(self, gateway, priority):
         command = f"lrp-set-gateway-chassis {self.port} {gateway.name} {priority}"
@@ -95,8 +98,8 @@ class Cloud:
         if vlan:
             self._use_vlan(vlan)
 
-        self.routers = [Router(number) for number in range(router_count)]
-        self._create_routers()
+        self.routers = []
+        self._create_routers(router_count)
         self._priority_log = self.central.start(
             "priorities",
             f"ovsdb-client -f json monitor {NORTHBOUND} Gateway_Chassis name,priority,!initial",
@@ -230,15 +233,16 @@ class Cloud:
         host.run(f"ovs-vsctl set Open_vSwitch . external_ids:ovn-bridge-mappings={mappings}")
         return host
 
-    def _create_routers(self):
+    def _create_routers(self, count):
         active, *successors = self.gateways
         generator = random.Random(0)
         commands = []
-        for router in self.routers:
+        for number in range(count):
             generator.shuffle(successors)
-            commands += router.plan([active, *successors])
+            self.routers.append(Router(number, [active, *successors]))
+            commands += self.routers[-1].plan()
             # The length of a command line is limited.
-            if len(commands) > 2000 or router is self.routers[-1]:
+            if len(commands) > 2000 or number == count - 1:
                 self.nbctl(*commands)
                 commands = []
 
