@@ -6,6 +6,7 @@
 ARG BUILDER=build
 ARG RUST=rust:1.95-trixie
 ARG BASE=debian:trixie-slim
+ARG OVS_BASE=debian:forky-slim
 
 # This stage cross-compiles, so that rustc never runs in an emulator.
 FROM --platform=$BUILDPLATFORM ${RUST} AS build
@@ -17,15 +18,22 @@ RUN release/compile-for-image "$TARGETARCH" /dist
 
 FROM ${BUILDER} AS binary
 
+# Open vSwitch comes from the next Debian release, and nothing else does. The ovs-vswitchd 3.5.0 of
+# trixie hangs if a router's gateway has a bandwidth limit, and can lose its meters in a crash.
+FROM --platform=$TARGETPLATFORM ${OVS_BASE} AS ovs
+WORKDIR /packages
+RUN apt-get -q update && apt-get -q download openvswitch-common openvswitch-switch
+
 FROM --platform=$TARGETPLATFORM ${BASE}
 # Fails if the builder has chosen a base image of another architecture than the binary's.
 ARG TARGETARCH
 RUN [ "$(dpkg --print-architecture)" = "$TARGETARCH" ]
 # policy-rc.d keeps the packages from starting their services during installation.
-RUN printf '#!/bin/sh\nexit 101\n' >/usr/sbin/policy-rc.d && chmod 755 /usr/sbin/policy-rc.d \
+RUN --mount=type=bind,from=ovs,source=/packages,target=/mnt \
+    printf '#!/bin/sh\nexit 101\n' >/usr/sbin/policy-rc.d && chmod 755 /usr/sbin/policy-rc.d \
  && apt-get -q update \
  && DEBIAN_FRONTEND=noninteractive apt-get -q install -y --no-install-recommends \
-      openvswitch-switch ovn-host iproute2 procps \
+      /mnt/*.deb ovn-host iproute2 procps \
  && rm -rf /var/lib/apt/lists/* /usr/sbin/policy-rc.d \
       /etc/openvswitch/conf.db /etc/openvswitch/system-id.conf
 # The same layout as `ovn-chassis install /opt/ovn-chassis` creates.

@@ -121,31 +121,6 @@ ovs_pod_ready() {
   eventually 120 'all nodes are ready' nodes_ready 3
 }
 
-@test "lost meters are reported, and the remedy restores them" {
-  max_meters() {
-    guest-exec -n node-c 'ovs-ofctl -O OpenFlow15 meter-features br-int' | grep -o 'max_meter:[0-9]*'
-  }
-  version=$(k exec "$(pod_on node-c ovs)" -c ovs-vswitchd -- ovs-appctl version | head -n 1)
-  assert_matches 'the version is known' ' [0-9]+\.[0-9]+\.[0-9]+' "$version"
-  if [[ ! $version =~ \ 3\.([0-4]\.|5\.[0-2]$) ]]; then
-    skip "$version keeps its meters"
-  fi
-  # The meters of br-ex are in the same datapath, and ovn-controller leaves them alone.
-  # shellcheck disable=SC2016 # expanded on the node
-  guest-exec -n node-c 'for id in $(seq 1100); do
-    ovs-ofctl -O OpenFlow15 add-meter br-ex meter=$id,kbps,band=type=drop,rate=1000 || exit; done'
-
-  guest-exec "kill -9 $(daemon_pids node-c ovs-vswitchd)"
-  eventually 120 'the loss is reported' \
-    output_matches '^False .*has no meters.*exit --cleanup' node_condition node-c ChecksPassed
-  assert_output 'it is real' max_meter:0 max_meters
-
-  k exec "$(pod_on node-c ovs)" -c ovs-vswitchd -- ovs-appctl exit --cleanup
-  eventually 180 'the meters are back' output_matches 'max_meter:[1-9]' max_meters
-  eventually 60 'the report ends' output_matches '^True' node_condition node-c ChecksPassed
-  eventually 120 'vm3 reaches vm1' can_reach vm3 vm1
-}
-
 @test "orphaned daemons are adopted" {
   uids=$(pod_uids)
   pids=$(all_daemon_pids node-a)
