@@ -7,6 +7,7 @@ of connections of each kind that work and that were opened:
 
   open KIND=COUNT...   opens further connections
   check SECONDS        waits that long for a round trip on each, and gives up those without one
+  refresh SECONDS      the same for the UDP flows alone, which expire after 30 s of silence
 
 A round trip starts at the end whose packet cannot recreate the right entry on a new gateway.
 """
@@ -164,7 +165,9 @@ def main(requests, responses):
                 opened[kind] += int(count)
             assert len(used_backends) != 1, "the load balancer has used only one backend"
 
-            connections = check(connections, bytes([number]), seconds)
+            idle = [c for c in connections if command == "refresh" and c[0] != "udp"]
+            used = [c for c in connections if c not in idle]
+            connections = idle + check(used, bytes([number]), seconds)
             wait_until_idle(connections)
             working = collections.Counter(kind for kind, _, _ in connections)
             print(*(f"{kind}={working[kind]}/{opened[kind]}" for kind in opened), file=fifo)

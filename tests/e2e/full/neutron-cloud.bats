@@ -6,7 +6,8 @@
 
 source "$BATS_TEST_DIRNAME/../sidecar.bash"
 
-# All but the bare-metal host are in a security group. vm3 and the floating IP have QoS rules.
+# All but the bare-metal host are in a security group. vm3, the floating IP and the router's gateway
+# have QoS rules.
 LASTING_KINDS=(download=2 remapped=2 udp=2 ipv6=2 floating=2 forwarded=2 balanced=24 vlan=2
   bare-metal=2)
 # A restart flushes the zone of a subport.
@@ -89,12 +90,12 @@ hosts_ports() {
 
 assert_flows_lose() { assert_loss "geneve=$1" "vlan=$1" "bare-metal=$1"; }
 
-# check_or_keep_alive COMMAND...: for `eventually`. The kernel forgets a short UDP exchange after
-# 30 s of silence. A connection that fails here stays failed for assert_connections_work.
+# check_or_keep_alive COMMAND...: for `eventually`. A UDP flow that fails here stays failed for
+# assert_connections_work.
 check_or_keep_alive() {
   "$@" && return
   sleep 5
-  connections check 60
+  connections refresh 60
   return 1
 }
 
@@ -132,6 +133,7 @@ check_or_keep_alive() {
 
 @test "every kind of connection, except that of a subport, survives a rollout" {
   k rollout status daemonset/chassis --timeout=900s
+  start_flows "${FLOWS[@]}"
   open_connections "${LASTING_KINDS[@]}"
 
   k rollout restart daemonset/chassis
@@ -142,4 +144,5 @@ check_or_keep_alive() {
 
   assert_connections_work
   assert_clean_stops
+  assert_flows_lose "$MAX_PLANNED_LOSS"
 }
