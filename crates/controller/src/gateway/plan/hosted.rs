@@ -55,12 +55,8 @@ impl HostedPorts {
             (position, self.forget_changed(index, &bound))
         })?;
         let read = |names| {
-            let (view, peers) =
-                cloud.northbound(|index| (index.partial_view(id, names), index.peers_of(id)))?;
-            // Another client may have removed the gateway's row from a port that it still hosts.
-            let mut others = view.other_chassis();
-            others.extend(&peers);
-            Ok((source.read_basis(others, &bound, false), view))
+            let view = cloud.northbound(|index| index.partial_view(id, names))?;
+            Ok((source.read_basis(&view, &bound, false)?, view))
         };
 
         let (mut basis, mut view) = read(&changed)?;

@@ -129,18 +129,21 @@ impl<'a, C: Cloud> Source<'a, C> {
             bound?
         };
 
-        let basis = self.read_basis(view.other_chassis(), &bound, is_parking);
+        let basis = self.read_basis(&view, &bound, is_parking)?;
         Ok(basis.plan(&view, &bound))
     }
 
-    fn read_basis<'i>(
+    fn read_basis(
         &self,
-        others: impl IntoIterator<Item = &'i SystemId>,
+        view: &GatewayView,
         bound: &BTreeSet<String>,
         is_parking: bool,
-    ) -> Basis {
-        Basis {
-            peers: self.read_peers(others, is_parking),
+    ) -> Result<Basis, NotSynced> {
+        // The failed successors of a peer also count if the view has none of its ports.
+        let mut others = self.cloud.northbound(|index| index.peers_of(self.id))?;
+        others.extend(view.other_chassis().into_iter().cloned());
+        Ok(Basis {
+            peers: self.read_peers(&others, is_parking),
             own_networks: read_mapped(self.cloud, self.id).unwrap_or_default(),
             cause: MoveCause {
                 is_parking,
@@ -149,7 +152,7 @@ impl<'a, C: Cloud> Source<'a, C> {
                 outage: self.outage.clone(),
                 not_returned: self.find_not_returned(bound),
             },
-        }
+        })
     }
 
     /// Returns those `ports` that are bound nowhere because their return has failed.
@@ -195,9 +198,9 @@ impl<'a, C: Cloud> Source<'a, C> {
     }
 
     /// Returns those of the other candidates that are registered.
-    fn read_peers<'i>(
+    fn read_peers(
         &self,
-        others: impl IntoIterator<Item = &'i SystemId>,
+        others: &BTreeSet<SystemId>,
         is_parking: bool,
     ) -> BTreeMap<SystemId, Peer> {
         let mut peers = BTreeMap::new();

@@ -74,6 +74,22 @@ fn unclaimed_port_comes_back() {
     assert_eq!(simulation.host(), Some(0));
 }
 
+/// Node 0 shares only port 1 with node 1, and that port leaves first.
+#[test]
+fn gateway_that_has_failed_a_peer_gets_no_port() {
+    let mut simulation = Simulation::with_ports(&[&[1, 2], &[0, 3, 1], &[0, 2]]);
+    simulation.apply(&Event::Fail(2, Fault::NoClaims, FOREVER));
+    simulation.apply(&Event::Ask(1, Request::Park));
+    simulation.wait(60);
+
+    simulation.apply(&Event::Ask(0, Request::Park));
+    for _ in 0..60 {
+        simulation.wait(1);
+        assert_eq!(simulation.world.choice(2), Some(0));
+    }
+    assert_eq!(simulation.world.databases.ports[1].host, Some(3));
+}
+
 #[test]
 fn drain_waits_for_the_only_successor() {
     let mut simulation = Simulation::default();
