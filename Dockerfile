@@ -28,6 +28,8 @@ FROM --platform=$TARGETPLATFORM ${BASE}
 # Fails if the builder has chosen a base image of another architecture than the binary's.
 ARG TARGETARCH
 RUN [ "$(dpkg --print-architecture)" = "$TARGETARCH" ]
+# Without this, buildah reuses the next layer for another OVS_BASE.
+ARG OVS_BASE
 # policy-rc.d keeps the packages from starting their services during installation.
 RUN --mount=type=bind,from=ovs,source=/packages,target=/mnt \
     printf '#!/bin/sh\nexit 101\n' >/usr/sbin/policy-rc.d && chmod 755 /usr/sbin/policy-rc.d \

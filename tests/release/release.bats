@@ -27,6 +27,9 @@ setup_file() { serve_release; }
   for package in ovn-host openvswitch-switch tokio; do
     jq -e --arg name $package 'any(.packages[]; .name == $name)' "$OUTPUT"/*-linux-amd64.spdx.json
   done
+  # Debian changes it without notice. The docs and the changelog name it.
+  assert_output_matches 'the version of Open vSwitch' '^4\.0\.' jq -r \
+    '.packages[] | select(.name == "openvswitch-switch").versionInfo' "$OUTPUT"/*-linux-amd64.spdx.json
 
   assert_output_matches 'the notices' 'licenses/NOTICES-crates.txt' \
     tar -tzf "$OUTPUT/ovn-chassis-$VERSION-linux-amd64.tar.gz"

@@ -15,6 +15,8 @@ setup_file() {
   max_meters() {
     guest-exec -n node-c 'ovs-ofctl -O OpenFlow15 meter-features br-int' | grep -o 'max_meter:[0-9]*'
   }
+  assert_output_matches 'the version' ' 3\.5\.0' \
+    k exec "$(pod_on node-c ovs)" -c ovs-vswitchd -- ovs-appctl version
   # The meters of br-ex are in the same datapath, and ovn-controller leaves them alone.
   # shellcheck disable=SC2016 # expanded on the node
   guest-exec -n node-c 'for id in $(seq 1100); do
