@@ -14,8 +14,8 @@ use crate::model::database::system_id;
 use crate::model::leader::View;
 use crate::model::world::Request;
 
-/// Returns how many ports of node 0 were planned, and how many each successor would get.
-fn update(hosted: &mut HostedPorts, simulation: &Simulation) -> (usize, String) {
+/// Calls `plan` with node 0 as the source.
+fn with_source<T>(simulation: &Simulation, plan: impl FnOnce(&View, &Source<View>) -> T) -> T {
     let world = &simulation.world;
     let cloud = View {
         world,
@@ -23,11 +23,17 @@ fn update(hosted: &mut HostedPorts, simulation: &Simulation) -> (usize, String) 
     };
     let id = system_id(0);
     let source = Source::new(&cloud, &cloud.node(&id).unwrap(), &id, world.now());
-    let planned = hosted.update(&source).unwrap();
+    plan(&cloud, &source)
+}
 
-    let groups = hosted.by_successor(&cloud).into_iter();
-    let groups = groups.map(|group| format!("{}: {}", group.next.unwrap(), group.count));
-    (planned, Vec::from_iter(groups).join(", "))
+/// Returns how many ports of node 0 were planned, and how many each successor would get.
+fn update(hosted: &mut HostedPorts, simulation: &Simulation) -> (usize, String) {
+    with_source(simulation, |cloud, source| {
+        let planned = hosted.update(source).unwrap();
+        let groups = hosted.by_successor(cloud).into_iter();
+        let groups = groups.map(|group| format!("{}: {}", group.next.unwrap(), group.count));
+        (planned, Vec::from_iter(groups).join(", "))
+    })
 }
 
 fn six_ports() -> (Simulation, HostedPorts) {
@@ -112,14 +118,9 @@ fn parked_gateway_plans_only_a_port_whose_priority_was_set_anew(#[values(0, 1)] 
     simulation.world.databases.commit(&[Step::from(change)]);
     simulation.world.databases.bind(4, Some(host));
 
-    let world = &simulation.world;
-    let cloud = View {
-        world,
-        started_at: 0,
-    };
-    let id = system_id(0);
-    let source = Source::new(&cloud, &cloud.node(&id).unwrap(), &id, world.now());
-    let plan = source.plan_remaining(&BTreeSet::new()).unwrap();
+    let plan = with_source(&simulation, |_, source| {
+        source.plan_remaining(&BTreeSet::new()).unwrap()
+    });
     assert_eq!(Vec::from_iter(plan.successors.keys()), ["lrp-4"]);
     assert_eq!(plan.lowering.len(), 1);
 }
