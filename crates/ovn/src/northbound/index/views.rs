@@ -13,7 +13,8 @@ impl GatewayIndex {
     /// Takes a snapshot of the ports that list the chassis as a candidate, plus `extra_ports`.
     pub fn view(&self, chassis: &SystemId, extra_ports: &BTreeSet<String>) -> GatewayView {
         let rows = linked(&self.rows_by_chassis, chassis).chain(linked(&self.raised_for, chassis));
-        self.view_rows(chassis, &rows.copied().collect(), extra_ports)
+        let ports = self.find_ports(extra_ports);
+        self.view_rows(chassis, &rows.copied().collect(), ports)
     }
 
     /// Like [`Self::view`], without the routers that the chassis has left: those for which all of
@@ -23,35 +24,36 @@ impl GatewayIndex {
         chassis: &SystemId,
         extra_ports: &BTreeSet<String>,
     ) -> GatewayView {
-        let unlowered = linked(&self.unlowered, chassis).flat_map(|row| self.users_of(row));
-        let mut lists = BTreeSet::from_iter(unlowered.chain(self.find_ports(extra_ports)));
+        let ports = self.find_ports(extra_ports);
+        let mut lists = ports.clone();
+        lists.extend(linked(&self.unlowered, chassis).flat_map(|row| self.users_of(row)));
         let routers = BTreeSet::from_iter(lists.iter().filter_map(|list| self.router_of(**list)));
         for router in routers {
             lists.extend(self.topology.ports_of_router(router));
             lists.extend(self.groups_of(router));
         }
         let rows = lists.into_iter().flat_map(|list| self.candidates(*list));
-        self.view_rows(chassis, &rows.map(|row| row.row).collect(), extra_ports)
+        self.view_rows(chassis, &rows.map(|row| row.row).collect(), ports)
     }
 
     /// Takes a snapshot of these ports alone. That is enough to choose their successors.
     pub fn partial_view(&self, chassis: &SystemId, names: &BTreeSet<String>) -> GatewayView {
-        self.view_rows(chassis, &BTreeSet::new(), names)
+        self.view_rows(chassis, &BTreeSet::new(), self.find_ports(names))
     }
 
-    /// Those `rows` count that name the chassis, or were raised for it.
-    fn view_rows(
-        &self,
+    /// Those `rows` count that name the chassis, or were raised for it. The snapshot has their
+    /// ports in addition to the `parents`.
+    fn view_rows<'a>(
+        &'a self,
         chassis: &SystemId,
         rows: &BTreeSet<Uuid>,
-        extra_ports: &BTreeSet<String>,
+        mut parents: BTreeSet<&'a Uuid>,
     ) -> GatewayView {
         let rows = rows.iter().filter_map(|uuid| self.rows.get(uuid));
         let own = Vec::from_iter(rows.clone().filter(|row| row.chassis == *chassis).cloned());
         let raised = rows.filter(|row| raised_for(row).as_ref() == Some(chassis));
 
         let mut references = Vec::new();
-        let mut parents = BTreeSet::from_iter(self.find_ports(extra_ports));
         for candidate in &own {
             let lists = linked(&self.referenced_by, &candidate.row);
             references.extend(lists.map(|list| (*list, candidate.clone())));
@@ -71,9 +73,8 @@ impl GatewayIndex {
         }
     }
 
-    fn find_ports<'a>(&'a self, names: &'a BTreeSet<String>) -> impl Iterator<Item = &'a Uuid> {
-        names
-            .iter()
-            .flat_map(|name| linked(&self.ports_by_name, name))
+    fn find_ports(&self, names: &BTreeSet<String>) -> BTreeSet<&Uuid> {
+        let ports = names.iter().map(|name| linked(&self.ports_by_name, name));
+        ports.flatten().collect()
     }
 }
