@@ -25,11 +25,13 @@ pub fn time_until(deadline: Instant, now: Instant) -> Option<Duration> {
     (now < deadline).then(|| deadline - now)
 }
 
-/// The total time that a move has waited for one cause.
+/// The total time that a batch has waited for one cause. If that reaches its limit, the cause may
+/// never end, so the rest of the move does not wait for it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TotalWait {
     total: Duration,
     started_at: Option<Instant>,
+    has_expired: bool,
 }
 
 impl TotalWait {
@@ -37,7 +39,8 @@ impl TotalWait {
     /// have reached `limit`.
     pub fn start(&mut self, limit: Duration, now: Instant) -> Option<Duration> {
         self.stop(now);
-        if self.total >= limit {
+        self.has_expired = self.total >= limit;
+        if self.has_expired {
             return None;
         }
         self.started_at = Some(now);
@@ -48,6 +51,13 @@ impl TotalWait {
     pub fn stop(&mut self, now: Instant) {
         if let Some(started_at) = self.started_at.take() {
             self.total += now - started_at;
+        }
+    }
+
+    /// Gives the next batch the whole limit, unless this one has reached it.
+    pub fn renew(&mut self) {
+        if !self.has_expired {
+            *self = Self::default();
         }
     }
 }

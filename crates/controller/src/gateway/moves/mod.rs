@@ -112,7 +112,7 @@ impl Move {
 
     /// Records that [`Decision::transaction`] was committed.
     pub fn record_commit(&mut self, transaction: &Transaction, now: Instant) {
-        self.preconditions.sync_request.invalidate();
+        self.preconditions.record_commit(transaction);
         self.ports.record_commit(transaction, now);
     }
 

@@ -5,14 +5,15 @@
 //! Neither the operator nor a preStop hook stops the daemons of a node that is in sync while
 //! `status.lifecycle.portMove` is `Running` on any node. That value is stored before the first batch.
 //!
-//! A batch waits for three things, in this order:
+//! A batch waits for four things, in this order:
 //!
-//! 1. The restart of a gateway that has to release or claim its ports, until that restart would
+//! 1. In a return, the moves of gateways that are stopping. Those have a deadline, and may take the
+//!    same ports.
+//! 2. The restart of a gateway that has to release or claim its ports, until that restart would
 //!    count as a failure.
-//! 2. The restarts of other nodes. In a large cloud some node may always be restarting, so all of
-//!    them together get as long as one restart, once per move.
-//! 3. Idle daemons at both ends (see [`crate::gateway::sync_request`]), for [`IDLE_WAIT_LIMIT`]
-//!    per move.
+//! 3. The restarts of other nodes. In a large cloud some node may always be restarting, so all of
+//!    them together get as long as one restart (see [`TotalWait`]).
+//! 4. Idle daemons at both ends (see [`crate::gateway::sync_request`]), for [`IDLE_WAIT_LIMIT`].
 //!
 //! The last batch before a preStop hook gives up waits for none of them.
 
@@ -31,8 +32,7 @@ use crate::gateway::sync_request::SyncRequest;
 use crate::gateway::wait::TotalWait;
 use crate::health::RESTART_GRACE_PERIOD;
 
-/// How long one move waits for idle daemons in total. After that, each batch starts as soon as the
-/// previous one has been claimed.
+/// How long a batch waits for idle daemons.
 const IDLE_WAIT_LIMIT: Duration = Duration::from_secs(120);
 /// A node counts as restarting this long before its preStop hook gives up, so that the batch in
 /// transit can arrive.
@@ -46,6 +46,8 @@ pub struct ClusterActivity {
     /// A move has begun, or has just ended before a planned restart. Its gateways may be busy with
     /// it.
     pub has_recent_move: bool,
+    /// The gateways whose ports are moving, because they are about to stop.
+    pub vacating: Vec<String>,
     /// The nodes that are out of sync because they are restarting.
     pub restarting: Vec<String>,
     /// The nodes that `ovn-match-northd-version` has paused.
@@ -59,7 +61,11 @@ impl ClusterActivity {
         let mut activity = Self::default();
         for node in nodes {
             let state = node.chassis_node.lifecycle().placement.port_move;
-            activity.is_moving |= state == Some(MoveState::Running);
+            if state == Some(MoveState::Running) {
+                activity.is_moving = true;
+                let name = node.health.stop.map(|_| node.name().to_owned());
+                activity.vacating.extend(name);
+            }
             activity.has_recent_move |= match node.chassis_node.phase() {
                 NodePhase::MovingTraffic | NodePhase::Returning => true,
                 _ => node.chassis_node.parking_cause() == Some(ParkingCause::Restart),
@@ -120,7 +126,7 @@ pub enum BatchReadiness {
     Busy(Vec<String>, Duration),
 }
 
-/// Checks the preconditions of each batch, and tracks how long one move has waited for them.
+/// Checks the preconditions of each batch, and tracks how long it has waited for them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Preconditions {
     pub sync_request: SyncRequest,
@@ -137,6 +143,15 @@ impl Preconditions {
     pub fn stop_waiting(&mut self, now: Instant) {
         self.restart_wait.stop(now);
         self.idle_wait.stop(now);
+    }
+
+    /// Records that a transaction was committed.
+    pub fn record_commit(&mut self, transaction: &Transaction) {
+        self.sync_request.invalidate();
+        if transaction.is_batch() {
+            self.restart_wait.renew();
+            self.idle_wait.renew();
+        }
     }
 
     /// Checks the next `batch` of `node`. It has `recipients` if the ports return.
@@ -158,6 +173,11 @@ impl Preconditions {
         }
         if !may_wait {
             return BatchReadiness::Ready;
+        }
+
+        if recipients.is_some() && !activity.vacating.is_empty() {
+            self.interrupt();
+            return BatchReadiness::Restarts(activity.vacating);
         }
 
         let destinations = read_destinations(cloud, batch);

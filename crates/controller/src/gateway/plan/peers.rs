@@ -141,12 +141,15 @@ pub fn availability(
 pub fn adjust_for_stop(node: &AssessedNode, peer: &mut Peer) {
     let chassis_node = &node.chassis_node;
     let is_in_hold_down = chassis_node.parking_cause() == Some(ParkingCause::HoldDown);
-    let is_parking = chassis_node.phase() == NodePhase::MovingTraffic;
+    let is_moving = matches!(
+        chassis_node.phase(),
+        NodePhase::MovingTraffic | NodePhase::Returning
+    );
 
     if node.health.stop.is_some() || !chassis_node.keeps_rows() {
         peer.availability = Availability::Unhealthy;
         peer.problem = Some(node.format_cause("it is being stopped or drained too"));
-    } else if peer.availability == Availability::Busy && (is_in_hold_down || is_parking) {
+    } else if peer.availability == Availability::Busy && (is_in_hold_down || is_moving) {
         peer.availability = Availability::LastResort;
     }
 }

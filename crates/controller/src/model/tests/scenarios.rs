@@ -11,8 +11,14 @@ use crate::model::world::{FAR_NODE, Fault, NODES, Request};
 
 /// Outlasts each of these histories.
 const FOREVER: i64 = 3600;
-/// How long a move waits for idle daemons in total.
+/// How long a batch waits for idle daemons.
 const IDLE_WAIT_SECONDS: i64 = 120;
+/// Consecutive requests for node 0, and the node that gets its ports.
+const MOVES: [(Request, usize); 3] = [
+    (Request::Park, 1),
+    (Request::Release, 0),
+    (Request::RemoveLabel, 1),
+];
 
 impl Simulation {
     /// The host of the first port, whose gateways are the nodes 0 and 1.
@@ -25,15 +31,19 @@ impl Simulation {
         tunnels.map(|tunnel| tunnel.describe()).collect()
     }
 
-    /// Node 0 has 100 ports, and their successor needs 45 seconds to become idle for each batch.
     pub fn with_slow_successor() -> Self {
+        Self::with_successor_lag(45)
+    }
+
+    /// Node 0 has 100 ports, and their successor needs this long to become idle for each batch.
+    pub fn with_successor_lag(seconds: i64) -> Self {
         let mut simulation = Self::with_ports(&[&[0, 1][..]; 100]);
-        simulation.apply(&Event::Lag(1, 45));
+        simulation.apply(&Event::Lag(1, seconds));
         simulation
     }
 
     /// Returns the sizes of the batches that arrive until `node` has at least `ports`.
-    fn wait_for_ports(&mut self, node: usize, ports: usize) -> Vec<usize> {
+    pub fn wait_for_ports(&mut self, node: usize, ports: usize) -> Vec<usize> {
         let mut sizes = Vec::new();
         while self.count_ports(node) < ports {
             assert!(self.world.second < FOREVER, "stuck after {sizes:?}");
@@ -215,16 +225,27 @@ fn continuous_restarts_delay_a_move_once() {
 }
 
 #[test]
-fn each_move_limits_its_waits_for_a_slow_gateway() {
+fn every_batch_waits_for_a_slow_gateway() {
     let mut simulation = Simulation::with_slow_successor();
-    for (request, target) in [
-        (Request::Park, 1),
-        (Request::Release, 0),
-        (Request::RemoveLabel, 1),
-    ] {
+    for (request, target) in MOVES {
+        simulation.apply(&Event::Ask(0, request));
+        while simulation.count_ports(target) < 100 {
+            let (second, ports) = (simulation.world.second, simulation.count_ports(target));
+            simulation.wait_for_ports(target, ports + 1);
+            let interval = simulation.world.second - second;
+            assert!(interval >= 45, "{request:?}: {interval} s at {ports} ports");
+        }
+        simulation.wait(IDLE_WAIT_SECONDS);
+    }
+}
+
+#[test]
+fn each_move_waits_once_for_a_gateway_that_is_never_idle() {
+    let mut simulation = Simulation::with_successor_lag(FOREVER);
+    for (request, target) in MOVES {
         simulation.apply(&Event::Ask(0, request));
         simulation.wait(IDLE_WAIT_SECONDS);
-        assert!(simulation.count_ports(target) < 50, "{request:?}");
+        assert_eq!(simulation.count_ports(target), 0, "{request:?}");
         simulation.wait(20);
         assert_eq!(simulation.count_ports(target), 100, "{request:?}");
     }
@@ -254,13 +275,13 @@ fn blocked_move_still_waits_for_idle_daemons_afterwards() {
     simulation.wait(250);
     assert_eq!(simulation.count_ports(1), 1);
 
-    simulation.wait(IDLE_WAIT_SECONDS);
+    simulation.wait(10 * 50);
     assert_eq!(simulation.count_ports(1), 100);
 }
 
 #[test]
 fn end_of_the_waits_takes_no_ports_from_a_hung_gateway() {
-    let mut simulation = Simulation::with_slow_successor();
+    let mut simulation = Simulation::with_successor_lag(FOREVER);
     simulation.apply(&Event::Ask(0, Request::Park));
     simulation.wait(IDLE_WAIT_SECONDS - 5);
     let ports = simulation.count_ports(0);

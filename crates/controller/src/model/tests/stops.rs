@@ -109,6 +109,44 @@ fn gateways_stop_one_after_the_other() {
     }
 }
 
+/// The return of node 0 would take longer than the hook of node 1 waits.
+#[rstest]
+fn stop_goes_before_a_long_return(
+    #[values(&[0, 1][..], &[0, 1, 2])] gateways: &[usize],
+    #[values(0, 25, 40)] delay: i64,
+) {
+    const HOOK_SECONDS: i64 = 100;
+    let ports = [vec![gateways; 60], vec![&[1, 0][..]; 10]].concat();
+    let mut simulation = Simulation::with_ports(&ports);
+    enable(&mut simulation.world);
+    simulation.apply(&Event::Ask(0, Request::Park));
+    simulation.wait_for_phase(0, NodePhase::Parked);
+    simulation.apply(&Event::Lag(0, 15));
+    simulation.apply(&Event::Ask(0, Request::Release));
+    simulation.wait_for_phase(0, NodePhase::Returning);
+    simulation.wait(delay);
+
+    let deadline = simulation.world.second + HOOK_SECONDS;
+    simulation.world.machines[1].move_timeout = HOOK_SECONDS;
+    simulation.apply(&Event::Stop(1));
+    simulation.wait(2);
+    simulation.world.history.clear();
+    while simulation.count_ports(1) > 0 {
+        simulation.wait(1);
+        assert!(simulation.world.second < deadline);
+    }
+    let history = simulation.world.history.join("\n");
+    assert!(
+        !history.contains("node 0 commits (Back, true)"),
+        "{history}"
+    );
+
+    simulation.apply(&Event::Lag(0, 0));
+    simulation.run(&[]).unwrap();
+    let missing = simulation.connections.oldest_missing(&simulation.world);
+    assert_eq!(missing, None);
+}
+
 #[test]
 fn node_that_keeps_stopping_stays_parked_for_longer() {
     let mut simulation = two_gateways();
@@ -167,6 +205,24 @@ fn move_pauses_before_a_hook_gives_up() {
     assert_eq!(simulation.count_ports(1), moved);
     simulation.wait_for_phase(0, NodePhase::Parked);
     assert!(moved < simulation.count_ports(1));
+}
+
+#[test]
+fn long_move_pauses_for_each_hook_that_gives_up() {
+    let mut simulation = slow_gateways(160);
+    simulation.apply(&Event::Lag(1, 10));
+    simulation.apply(&Event::Ask(0, Request::Park));
+    for node in 4..10 {
+        let ports = simulation.count_ports(1);
+        simulation.wait_for_ports(1, ports + 1);
+        simulation.world.machines[node].move_timeout = 25;
+        simulation.apply(&Event::Stop(node));
+        simulation.wait(2);
+
+        let moved = simulation.count_ports(1);
+        simulation.wait(25);
+        assert_eq!(simulation.count_ports(1), moved, "node {node}");
+    }
 }
 
 #[rstest]

@@ -33,16 +33,16 @@ impl Simulation {
         check: impl Fn(&Self),
     ) -> i64 {
         let start = self.world.second;
+        // Each of up to 16 batches needs two answers of a slow agent: that it is idle, and its copy.
+        let lag: i64 = self.world.machines.iter().map(|machine| machine.lag).sum();
+        let deadline = start + DRAIN_SECONDS + 16 * 2 * lag;
         for node in nodes {
             self.apply(&Event::Ask(*node, request));
         }
         while nodes.iter().any(|node| self.phase(*node) != phase) {
             self.wait(1);
             check(self);
-            assert!(
-                self.world.second < start + DRAIN_SECONDS,
-                "{request:?} is stuck"
-            );
+            assert!(self.world.second < deadline, "{request:?} is stuck");
         }
         self.world.second - start
     }
@@ -126,6 +126,17 @@ fn connections_arrive_before_their_ports(#[case] simulation: Simulation, #[case]
         assert_eq!(simulation.problems(nodes[0]), []);
     }
     invariants::check_converged(&simulation.world).unwrap();
+}
+
+#[test]
+fn answer_after_the_end_of_the_wait_starts_no_new_one() {
+    let mut simulation = Simulation::with_successor_lag(125).with_transfers();
+    simulation.connections.duration = 10;
+    simulation.apply(&Event::Ask(0, Request::ForcePark));
+    simulation.wait_for_ports(1, 1);
+
+    simulation.wait(DRAIN_SECONDS);
+    assert_eq!(simulation.count_ports(1), 100);
 }
 
 #[test]
