@@ -138,6 +138,11 @@ pub struct Assessment {
 }
 
 impl Assessment {
+    /// Whether the node is in sync, or will be once its daemons have done their current work.
+    pub fn follows_southbound(&self) -> bool {
+        self.in_sync.is_yes() || (self.is_busy && self.is_restarting)
+    }
+
     /// Whether the agent is present and reports no failure.
     pub fn is_healthy(&self) -> bool {
         self.absence.is_none() && self.faults.is_empty()

@@ -85,7 +85,9 @@ fn would_miss_a_move(cloud: &impl Cloud, node: &AssessedNode, current: &Input<'_
         let state = other.chassis_node.lifecycle().placement.port_move;
         state == Some(MoveState::Running) && !is_own
     };
-    node.health.in_sync.is_yes() && !current.is_northd_down && cloud.nodes().iter().any(is_moving)
+    node.health.follows_southbound()
+        && !current.is_northd_down
+        && cloud.nodes().iter().any(is_moving)
 }
 
 fn advise(node: &AssessedNode, current: &Input<'_>) -> Advice {

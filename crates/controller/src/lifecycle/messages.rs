@@ -160,6 +160,7 @@ pub fn explain_phase(observed: &ObservedNode, state: &NodeState) -> PhaseExplana
 fn format_moved(observed: &ObservedNode, state: &NodeState) -> String {
     let placement = &observed.placement;
     let awaited = match &placement.port_move.readiness {
+        BatchReadiness::Moves(nodes) => format_list("waiting for the move away from", nodes),
         BatchReadiness::Restarts(nodes) => format_list("waiting for the restart of", nodes),
         BatchReadiness::Busy(nodes, _) => format_list("waiting for idle daemons on", nodes),
         _ if placement.port_move.transfers.is_some() => "transferring connections".to_owned(),

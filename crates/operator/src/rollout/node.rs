@@ -124,7 +124,7 @@ impl RolloutNode {
             restarts_in_place: may_move && activity.find_obstacle(&assessed).is_some(),
             // A restart would delay the move only if ovn-controller is in sync with the Southbound
             // database. Otherwise the update goes ahead, because it may fix the node.
-            awaits_move: activity.is_moving && assessed.health.in_sync.is_yes(),
+            awaits_move: activity.is_moving && assessed.health.follows_southbound(),
             is_busy_with_move: activity.has_recent_move && assessed.health.is_busy && !is_parked,
             rejection: None,
             assessed,

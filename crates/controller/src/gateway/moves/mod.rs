@@ -37,7 +37,7 @@ use ovn_chassis_ovn::indexed::NotSynced;
 use self::claims::{Bindings, CLAIM_TIMEOUT};
 use self::decision::Decision;
 use self::ports::{Leaving, PortStatus, PortTracker};
-use self::preconditions::{BatchReadiness, Preconditions, is_forced};
+use self::preconditions::{BatchReadiness, ClusterActivity, Preconditions, is_forced};
 use self::recipients::Recipients;
 use self::release::Release;
 use self::transaction::{Direction, Transaction};
@@ -144,7 +144,7 @@ impl Move {
         }
         decision.moved_ports = self.count_moved_ports(input, direction);
 
-        let bindings = Bindings::read(cloud, id);
+        let mut bindings = Bindings::read(cloud, id);
         let now = input.now.monotonic;
         let recipients = match direction {
             Direction::Away => {
@@ -168,6 +168,12 @@ impl Move {
                 let mut plan = plan::read_return_plan(cloud, id)?;
                 let recipients = Recipients::read(cloud, id)?;
                 recipients.defer_unmapped(&mut plan.restoration);
+                if !bindings.unbound.is_empty() && input.is_another_moving() {
+                    // A port that is bound nowhere is not down, but on its way to its connections.
+                    for port in plan.restoration.iter().flat_map(|step| &step.ports) {
+                        bindings.unbound.remove(port);
+                    }
+                }
                 decision.progress = self.ports.update_return(&plan, &bindings, now);
                 Some(recipients)
             }
@@ -248,8 +254,8 @@ impl Move {
                 decision.needs_request.extend(ids.iter().cloned())
             }
             BatchReadiness::Busy(_, time_left) => decision.requeue.within(*time_left),
-            BatchReadiness::Restarts(_) => {
-                self.ports.pace.interrupt();
+            // The pace counts restarts, because a gateway that computes flows looks like one.
+            BatchReadiness::Moves(_) | BatchReadiness::Restarts(_) => {
                 decision.requeue.within(POLL_INTERVAL);
             }
             BatchReadiness::Blocked(_) => {
@@ -428,6 +434,12 @@ impl<C: Cloud> Input<'_, C> {
 
     fn stored_state(&self) -> Option<MoveState> {
         self.node.chassis_node.lifecycle().placement.port_move
+    }
+
+    fn is_another_moving(&self) -> bool {
+        let nodes = self.cloud.nodes();
+        let others = nodes.iter().filter(|node| node.name() != self.node.name());
+        ClusterActivity::new(others).is_moving
     }
 
     /// A drain whose Job has failed starts no further batch.

@@ -7,7 +7,7 @@
 //!
 //! A batch waits for four things, in this order:
 //!
-//! 1. In a return, the moves of gateways that are stopping. Those have a deadline, and may take the
+//! 1. In a return, the moves away from other gateways. Those may have a deadline, and may take the
 //!    same ports.
 //! 2. The restart of a gateway that has to release or claim its ports, until that restart would
 //!    count as a failure.
@@ -46,7 +46,7 @@ pub struct ClusterActivity {
     /// A move has begun, or has just ended before a planned restart. Its gateways may be busy with
     /// it.
     pub has_recent_move: bool,
-    /// The gateways whose ports are moving, because they are about to stop.
+    /// The gateways whose ports are moving away.
     pub vacating: Vec<String>,
     /// The nodes that are out of sync because they are restarting.
     pub restarting: Vec<String>,
@@ -63,8 +63,9 @@ impl ClusterActivity {
             let state = node.chassis_node.lifecycle().placement.port_move;
             if state == Some(MoveState::Running) {
                 activity.is_moving = true;
-                let name = node.health.stop.map(|_| node.name().to_owned());
-                activity.vacating.extend(name);
+                if node.chassis_node.phase() != NodePhase::Returning {
+                    activity.vacating.push(node.name().to_owned());
+                }
             }
             activity.has_recent_move |= match node.chassis_node.phase() {
                 NodePhase::MovingTraffic | NodePhase::Returning => true,
@@ -117,6 +118,8 @@ pub enum BatchReadiness {
     Ready,
     /// It would cut traffic, for this lasting reason.
     Blocked(String),
+    /// It waits until the ports of these nodes have left.
+    Moves(Vec<String>),
     /// It waits for these nodes to finish their restarts.
     Restarts(Vec<String>),
     /// The agents of these chassis have yet to be sent a sync request: see
@@ -177,7 +180,7 @@ impl Preconditions {
 
         if recipients.is_some() && !activity.vacating.is_empty() {
             self.interrupt();
-            return BatchReadiness::Restarts(activity.vacating);
+            return BatchReadiness::Moves(activity.vacating);
         }
 
         let destinations = read_destinations(cloud, batch);

@@ -72,8 +72,6 @@ impl Release {
 /// request, but is not waited for. One that is stopping is, because its next pod restores its
 /// flows.
 fn is_awaited(node: &AssessedNode) -> bool {
-    let health = &node.health;
     let has_failed = node.chassis_node.lifecycle().placement.is_failing();
-    let may_answer = health.in_sync.is_yes() || (health.is_busy && health.is_restarting);
-    may_answer && !has_failed
+    node.health.follows_southbound() && !has_failed
 }

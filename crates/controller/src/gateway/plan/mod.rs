@@ -227,6 +227,7 @@ impl<'a, C: Cloud> Source<'a, C> {
             peer.availability = availability(&node, has_lost_network, must_yield, self.now);
             peer.problem = node.health.problem().map(format);
             peer.has_just_recovered = !has_lost_network && has_just_recovered(&node, self.now);
+            peer.is_returning = node.chassis_node.phase() == NodePhase::Returning;
             if self.is_stopping {
                 adjust_for_stop(&node, peer);
             }

@@ -48,6 +48,8 @@ pub struct Peer {
     pub failed_networks: BTreeSet<String>,
     /// See [`crate::gateway::parking::has_just_recovered`].
     pub has_just_recovered: bool,
+    /// Its own ports are returning to it.
+    pub is_returning: bool,
     /// What is wrong with it, as `NODE: CAUSE`.
     pub problem: Option<String>,
 }

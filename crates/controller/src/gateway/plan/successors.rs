@@ -419,12 +419,11 @@ impl Planner<'_> {
 
     /// Returns the row of the candidate that the port has been sent to already, if any.
     fn destination(&self, port: &GatewayPort) -> Option<Uuid> {
-        if !is_lowered(port, self.chassis) {
-            return None;
-        }
         let mut candidates = port.successors(self.chassis).into_iter();
-        let first = candidates.find(|other| self.peers.contains_key(&other.chassis));
-        first.map(|candidate| candidate.row)
+        let first = candidates.find(|other| self.peers.contains_key(&other.chassis))?;
+        let is_returning = self.peers[&first.chassis].is_returning
+            && outranks(&port.effective(), &first.chassis, self.chassis);
+        (is_returning || is_lowered(port, self.chassis)).then_some(first.row)
     }
 
     /// Returns whether a candidate may take a port now, or `None` if OVN skips it anyway.

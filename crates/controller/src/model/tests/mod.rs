@@ -1,6 +1,7 @@
 //! Random and fixed histories in sidecar mode.
 
 mod hosted_ports;
+mod overlapping_moves;
 mod scenarios;
 mod stops;
 mod transfers;

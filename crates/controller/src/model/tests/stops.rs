@@ -20,7 +20,7 @@ fn two_gateways() -> Simulation {
 
 impl Simulation {
     /// Returns the seconds until the node is in `phase`.
-    fn wait_for_phase(&mut self, node: usize, phase: NodePhase) -> usize {
+    pub fn wait_for_phase(&mut self, node: usize, phase: NodePhase) -> usize {
         let seconds = (0..600).position(|_| {
             self.wait(1);
             self.phase(node) == phase
@@ -109,44 +109,6 @@ fn gateways_stop_one_after_the_other() {
     }
 }
 
-/// The return of node 0 would take longer than the hook of node 1 waits.
-#[rstest]
-fn stop_goes_before_a_long_return(
-    #[values(&[0, 1][..], &[0, 1, 2])] gateways: &[usize],
-    #[values(0, 25, 40)] delay: i64,
-) {
-    const HOOK_SECONDS: i64 = 100;
-    let ports = [vec![gateways; 60], vec![&[1, 0][..]; 10]].concat();
-    let mut simulation = Simulation::with_ports(&ports);
-    enable(&mut simulation.world);
-    simulation.apply(&Event::Ask(0, Request::Park));
-    simulation.wait_for_phase(0, NodePhase::Parked);
-    simulation.apply(&Event::Lag(0, 15));
-    simulation.apply(&Event::Ask(0, Request::Release));
-    simulation.wait_for_phase(0, NodePhase::Returning);
-    simulation.wait(delay);
-
-    let deadline = simulation.world.second + HOOK_SECONDS;
-    simulation.world.machines[1].move_timeout = HOOK_SECONDS;
-    simulation.apply(&Event::Stop(1));
-    simulation.wait(2);
-    simulation.world.history.clear();
-    while simulation.count_ports(1) > 0 {
-        simulation.wait(1);
-        assert!(simulation.world.second < deadline);
-    }
-    let history = simulation.world.history.join("\n");
-    assert!(
-        !history.contains("node 0 commits (Back, true)"),
-        "{history}"
-    );
-
-    simulation.apply(&Event::Lag(0, 0));
-    simulation.run(&[]).unwrap();
-    let missing = simulation.connections.oldest_missing(&simulation.world);
-    assert_eq!(missing, None);
-}
-
 #[test]
 fn node_that_keeps_stopping_stays_parked_for_longer() {
     let mut simulation = two_gateways();
@@ -177,6 +139,37 @@ fn ports_leave_within_the_time_of_the_hook(#[case] event: Option<Event>) {
 
     assert_eq!(simulation.stop(0, 20).message, None);
     assert_eq!(simulation.count_ports(1), 90);
+}
+
+#[test]
+fn ports_leave_in_time_although_each_batch_keeps_a_gateway_busy() {
+    let mut simulation = slow_gateways(90);
+    let deadline = simulation.world.second + 100;
+    simulation.world.machines[0].move_timeout = 100;
+    simulation.apply(&Event::Stop(0));
+
+    let mut moved = 0;
+    while moved < 90 {
+        simulation.wait_for_ports(1, moved + 1);
+        moved = simulation.count_ports(1);
+        simulation.apply(&Event::Fail(0, Fault::Hung, 25));
+    }
+    // The last batch takes as long as the others.
+    assert!(simulation.world.second + 25 < deadline);
+}
+
+#[test]
+fn gateway_that_is_busy_with_the_move_of_another_waits_for_it() {
+    let mut simulation = Simulation::with_ports(&[&[0, 1, 2][..]; 40]);
+    simulation.apply(&Event::Lag(1, 10));
+    simulation.apply(&Event::Ask(0, Request::Park));
+    simulation.wait(2);
+    simulation.apply(&Event::Stop(2));
+    simulation.wait(5);
+    simulation.apply(&Event::Fail(2, Fault::Hung, 20));
+
+    simulation.stop(2, 120);
+    assert_eq!(simulation.count_ports(1), 40);
 }
 
 #[test]

@@ -30,6 +30,7 @@ fn peer(id: &SystemId) -> Peer {
         networks,
         failed_networks: BTreeSet::from_iter(failed_network.map(|n| format!("physnet{n}"))),
         has_just_recovered: false,
+        is_returning: false,
         problem: problem.map(|problem| format!("{id}: {problem}")),
     }
 }
