@@ -138,9 +138,14 @@ pub struct Assessment {
 }
 
 impl Assessment {
+    /// Whether the node is busy, and has not been for too long.
+    pub fn is_computing(&self) -> bool {
+        self.is_busy && self.is_restarting
+    }
+
     /// Whether the node is in sync, or will be once its daemons have done their current work.
     pub fn follows_southbound(&self) -> bool {
-        self.in_sync.is_yes() || (self.is_busy && self.is_restarting)
+        self.in_sync.is_yes() || self.is_computing()
     }
 
     /// Whether the agent is present and reports no failure.

@@ -22,7 +22,7 @@ const RESERVE_PER_ROUTER: Duration = Duration::from_millis(30);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pace {
     count: usize,
-    /// When the latest was committed, unless the move has been blocked since.
+    /// When the latest was committed, unless the move has waited for something else since.
     committed_at: Option<Instant>,
     /// The time from the commit before that one.
     interval: Duration,
@@ -36,7 +36,7 @@ impl Pace {
         }
     }
 
-    /// Records that the move is blocked, which does not show how long a batch takes.
+    /// Records a wait that does not show how long a batch takes.
     pub fn interrupt(&mut self) {
         self.committed_at = None;
     }

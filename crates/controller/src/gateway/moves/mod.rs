@@ -225,7 +225,9 @@ impl Move {
             // No planned restart may begin before the last change, such as an undo, has been
             // committed.
             let is_finishing = input.stored_state().is_some() && progress.transaction.is_some();
-            if (progress.is_in_transit || is_finishing) && !input.has_failed_job() {
+            let is_running =
+                progress.is_in_transit || is_finishing || input.is_between_batches(decision);
+            if is_running && !input.has_failed_job() {
                 decision.state = Some(MoveState::Running);
                 self.preconditions.sync_request.invalidate();
             } else {
@@ -254,8 +256,8 @@ impl Move {
                 decision.needs_request.extend(ids.iter().cloned())
             }
             BatchReadiness::Busy(_, time_left) => decision.requeue.within(*time_left),
-            // The pace counts restarts, because a gateway that computes flows looks like one.
             BatchReadiness::Moves(_) | BatchReadiness::Restarts(_) => {
+                self.ports.pace.interrupt();
                 decision.requeue.within(POLL_INTERVAL);
             }
             BatchReadiness::Blocked(_) => {
@@ -434,6 +436,14 @@ impl<C: Cloud> Input<'_, C> {
 
     fn stored_state(&self) -> Option<MoveState> {
         self.node.chassis_node.lifecycle().placement.port_move
+    }
+
+    /// Whether the move goes on as soon as a successor has computed its flows.
+    fn is_between_batches(&self, decision: &Decision) -> bool {
+        let successors = decision.plan.iter().flat_map(|plan| &plan.busy);
+        let mut nodes = successors.filter_map(|id| self.cloud.node(id));
+        self.stored_state() == Some(MoveState::Running)
+            && nodes.any(|node| node.health.is_computing())
     }
 
     fn is_another_moving(&self) -> bool {

@@ -29,7 +29,7 @@ use super::recipients::{Recipients, read_destination};
 use super::transaction::Transaction;
 use crate::gateway::cloud::{AssessedNode, Cloud};
 use crate::gateway::sync_request::SyncRequest;
-use crate::gateway::wait::TotalWait;
+use crate::gateway::wait::{POLL_INTERVAL, TotalWait};
 use crate::health::RESTART_GRACE_PERIOD;
 
 /// How long a batch waits for idle daemons.
@@ -50,6 +50,8 @@ pub struct ClusterActivity {
     pub vacating: Vec<String>,
     /// The nodes that are out of sync because they are restarting.
     pub restarting: Vec<String>,
+    /// Some of those are more than busy gateways, which only do not respond.
+    pub has_real_restart: bool,
     /// The nodes that `ovn-match-northd-version` has paused.
     pub paused: Vec<String>,
     /// The nodes that are out of sync for another lasting reason. No move waits for them.
@@ -72,7 +74,11 @@ impl ClusterActivity {
                 _ => node.chassis_node.parking_cause() == Some(ParkingCause::Restart),
             };
 
-            let names = match &node.health {
+            let health = &node.health;
+            activity.has_real_restart |=
+                (health.is_restarting && !health.is_busy) || is_about_to_stop(node);
+
+            let names = match health {
                 health if health.is_paused => &mut activity.paused,
                 health if health.is_restarting => &mut activity.restarting,
                 _ if is_about_to_stop(node) => &mut activity.restarting,
@@ -188,12 +194,16 @@ impl Preconditions {
         let has_restart = hosts.iter().chain(destinations).any(is_restarting);
         if self.await_gateways(has_restart, now) || self.await_restarts(&activity, now) {
             self.sync_request.invalidate();
-            return BatchReadiness::Restarts(activity.restarting);
+            return match activity.has_real_restart {
+                true => BatchReadiness::Restarts(activity.restarting),
+                false => BatchReadiness::Busy(activity.restarting, POLL_INTERVAL),
+            };
         }
 
         let changes = batch.steps.iter().flat_map(|step| &step.changes);
         let mut ends = hosts;
         ends.extend(changes.map(|change| change.old.chassis.clone()));
+        ends.extend(read_claimants(cloud, batch));
         self.await_idle(cloud, &ends, now)
     }
 
@@ -285,4 +295,15 @@ fn read_destinations<'a>(cloud: &impl Cloud, batch: &'a Transaction) -> BTreeSet
     steps
         .filter_map(|step| read_destination(cloud, step))
         .collect()
+}
+
+/// Returns the gateways that may be about to claim a port of the batch, for another move.
+fn read_claimants(cloud: &impl Cloud, batch: &Transaction) -> BTreeSet<SystemId> {
+    let hosts = batch.read_hosts(cloud);
+    let unbound = hosts.iter().filter(|(_, host)| host.is_none());
+    let candidates = cloud.northbound(|index| {
+        let candidates = unbound.flat_map(|(port, _)| index.candidates_of(port));
+        candidates.collect()
+    });
+    candidates.unwrap_or_default()
 }

@@ -1,5 +1,5 @@
-//! Fixed histories in which node 1 gives up its ports while some of them return to node 0, as in
-//! a rolling update, or in reboots one after the other.
+//! Fixed histories in which node 1 moves ports while they return to node 0, as in a rolling update,
+//! or in reboots one after the other.
 
 use ovn_chassis_api::NodePhase;
 use rstest::rstest;
@@ -107,4 +107,26 @@ fn port_that_is_returning_is_not_sent_elsewhere(#[values(STOP, CORDON)] event: E
 
     simulation.assert_late_batch_arrives(&batch);
     simulation.assert_ends_without_loss();
+}
+
+#[test]
+fn port_on_its_way_to_one_gateway_returns_to_another_with_its_connections() {
+    let mut simulation = Simulation::with_ports(&[&[0, 1, 2]]);
+    enable(&mut simulation.world);
+    for node in [0, 1] {
+        simulation.apply(&Event::Ask(node, Request::Park));
+        simulation.wait_for_phase(node, NodePhase::Parked);
+    }
+    simulation.connections.duration = 5;
+    simulation.apply(&Event::Lag(1, 15));
+    simulation.apply(&Event::Ask(1, Request::Release));
+    assert_eq!(simulation.wait_for_next_batch(), [(0, 1)]);
+
+    // Newer connections have missed the first copy.
+    let start = simulation.world.second - 20;
+    simulation.apply(&Event::Fail(1, Fault::Hung, 10));
+    simulation.apply(&Event::Ask(0, Request::Release));
+    simulation.wait_for_ports(0, 1);
+    let missing = simulation.connections.oldest_missing(&simulation.world);
+    assert!(missing.is_none_or(|second| second >= start), "{missing:?}");
 }

@@ -159,17 +159,28 @@ fn ports_leave_in_time_although_each_batch_keeps_a_gateway_busy() {
 }
 
 #[test]
-fn gateway_that_is_busy_with_the_move_of_another_waits_for_it() {
-    let mut simulation = Simulation::with_ports(&[&[0, 1, 2][..]; 40]);
+fn wait_for_a_restart_does_not_count_as_a_slow_batch() {
+    let mut simulation = slow_gateways(90);
+    simulation.apply(&Event::Stop(0));
+    simulation.wait_for_ports(1, 1);
+    simulation.apply(&Event::Fail(9, Fault::Crashed, 70));
+
+    let sizes = simulation.wait_for_ports(1, 90);
+    assert_eq!(sizes.iter().max(), Some(&10));
+}
+
+#[rstest]
+fn hook_waits_for_the_move_of_another_while_a_gateway_is_busy(#[values(1, 2)] busy: usize) {
+    let mut simulation = Simulation::with_ports(&[vec![&[0, 1][..]; 40], vec![&[1, 2]]].concat());
     simulation.apply(&Event::Lag(1, 10));
     simulation.apply(&Event::Ask(0, Request::Park));
     simulation.wait(2);
     simulation.apply(&Event::Stop(2));
-    simulation.wait(5);
-    simulation.apply(&Event::Fail(2, Fault::Hung, 20));
+    simulation.wait_for_ports(1, 1);
+    simulation.apply(&Event::Fail(busy, Fault::Hung, 20));
 
     simulation.stop(2, 120);
-    assert_eq!(simulation.count_ports(1), 40);
+    assert_eq!(simulation.count_ports(0), 0);
 }
 
 #[test]
