@@ -7,8 +7,8 @@
 //!
 //! A batch waits for four things, in this order:
 //!
-//! 1. In a return, the moves away from other gateways. Those may have a deadline, and may take the
-//!    same ports.
+//! 1. In a return, the planned moves away from other gateways. Those may have a deadline, and may
+//!    take the same ports.
 //! 2. The restart of a gateway that has to release or claim its ports, until that restart would
 //!    count as a failure.
 //! 3. The restarts of other nodes. In a large cloud some node may always be restarting, so all of
@@ -46,7 +46,7 @@ pub struct ClusterActivity {
     /// A move has begun, or has just ended before a planned restart. Its gateways may be busy with
     /// it.
     pub has_recent_move: bool,
-    /// The gateways whose ports are moving away.
+    /// The gateways whose ports are moving away, other than after a failure.
     pub vacating: Vec<String>,
     /// The nodes that are out of sync because they are restarting.
     pub restarting: Vec<String>,
@@ -62,10 +62,10 @@ impl ClusterActivity {
     pub fn new<'a>(nodes: impl IntoIterator<Item = &'a AssessedNode>) -> Self {
         let mut activity = Self::default();
         for node in nodes {
-            let state = node.chassis_node.lifecycle().placement.port_move;
-            if state == Some(MoveState::Running) {
+            let placement = &node.chassis_node.lifecycle().placement;
+            if placement.port_move == Some(MoveState::Running) {
                 activity.is_moving = true;
-                if node.chassis_node.phase() != NodePhase::Returning {
+                if node.chassis_node.phase() != NodePhase::Returning && !placement.is_failing() {
                     activity.vacating.push(node.name().to_owned());
                 }
             }
