@@ -142,6 +142,21 @@ fn ports_leave_within_the_time_of_the_hook(#[case] event: Option<Event>) {
 }
 
 #[test]
+fn new_leader_ends_the_move_within_the_time_of_the_hook() {
+    for delay in (2..30).step_by(2) {
+        let mut simulation = slow_gateways(160);
+        simulation.apply(&Event::Lag(1, 6));
+        simulation.world.machines[0].move_timeout = 40;
+        simulation.apply(&Event::Stop(0));
+        simulation.wait(delay);
+        simulation.apply(&Event::NewLeader);
+
+        simulation.wait(40 - delay);
+        assert_eq!(simulation.count_ports(1), 160, "after {delay} s");
+    }
+}
+
+#[test]
 fn ports_leave_in_time_although_each_batch_keeps_a_gateway_busy() {
     let mut simulation = slow_gateways(90);
     let deadline = simulation.world.second + 100;

@@ -238,6 +238,46 @@ fn successor_that_stalls_in_every_transfer_still_gets_the_ports() {
     assert_eq!(simulation.problems(0), [TransferProblem::TimedOut]);
 }
 
+#[rstest]
+#[case::park(Event::Ask(0, Request::Park))]
+#[case::stop(Event::Stop(0))]
+fn copies_that_a_busy_successor_interrupts_are_repeated(#[case] event: Event) {
+    let mut simulation = Simulation::with_ports(&[&[0, 1]]).with_transfers();
+    simulation.connections.duration = 20;
+    simulation.apply(&event);
+    for _ in 0..2 {
+        simulation.wait(15);
+        simulation.apply(&Event::Fail(1, Fault::Hung, 5));
+    }
+    while simulation.count_ports(1) == 0 {
+        assert!(!simulation.is_blocked());
+        assert!(simulation.world.second < DRAIN_SECONDS);
+        simulation.wait(1);
+    }
+
+    simulation.wait_for_phase(0, NodePhase::Parked);
+    assert_eq!(simulation.problems(0), []);
+}
+
+#[rstest]
+fn successor_that_stalls_in_every_transfer_gets_the_ports_before_a_stop(
+    #[values(45, 60, 120, 300)] move_timeout: i64,
+) {
+    let mut simulation = Simulation::with_ports(&[&[0, 1]]).with_transfers();
+    simulation.connections.duration = 20;
+    simulation.world.machines[0].move_timeout = move_timeout;
+    simulation.apply(&Event::Stop(0));
+
+    let has_moved = (1..move_timeout).any(|second| {
+        simulation.wait(1);
+        if second % 15 == 0 {
+            simulation.apply(&Event::Fail(1, Fault::Hung, 5));
+        }
+        simulation.count_ports(1) == 1
+    });
+    assert!(has_moved);
+}
+
 #[test]
 fn unreachable_successor_is_replaced_before_its_transfer_times_out() {
     let mut simulation = Simulation::with_ports(&[&[0, 1, 2]]).with_transfers();

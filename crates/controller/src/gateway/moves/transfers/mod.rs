@@ -195,11 +195,12 @@ impl Transfers {
         progress: &Progress,
     ) -> Option<Wait> {
         let mut pass = self.pass.take()?;
-        if !self.is_next_due(progress) {
+        let is_due = self.is_next_due(progress);
+        if !is_due {
             // After a failover, a first copy would replace entries that are in use.
             pass.cancel_all(Kind::FirstCopy);
         }
-        if !self.is_next_due(progress) || !input.can_wait {
+        if !is_due || !input.can_wait {
             pass.cancel_all(Kind::Count);
         }
         pass.cancel_unsafe_deletions(cloud);
@@ -215,10 +216,17 @@ impl Transfers {
             self.lost_time += duration;
         }
 
+        // A copy that was cancelled says nothing about its route, but cannot be repeated forever.
+        let limit = LOST_TIME_LIMIT.min(input.time_until_stop.unwrap_or(Duration::MAX));
+        let is_excused = !is_due && self.lost_time < limit;
+
         let previous = self.previous.take().unwrap_or_default();
         let mut wait = None;
         for outcome in outcomes {
             match outcome.kind {
+                Kind::FirstCopy if is_excused && has_failed(&outcome.result) => {
+                    wait = Some(Wait::Retry);
+                }
                 Kind::FirstCopy => {
                     if has_failed(&outcome.result) {
                         wait = Some(Wait::Retry);
