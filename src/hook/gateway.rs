@@ -29,8 +29,11 @@ use crate::host::warm_restart::uptime;
 const RESPONSE_TIMEOUT: PolicyTimer = PolicyTimer::new("RESPONSE_TIMEOUT", Duration::from_secs(10));
 /// Later responses may take this many times as long, so that a move survives a change of leader.
 const MOVING_TIMEOUT_FACTOR: u32 = 3;
-/// How much later than expected the kubelet may start a preStop hook.
+/// How long to wait for the next step of a stop, such as the SIGTERM that follows a hook.
 pub(crate) const HOOK_START_TIMEOUT: Duration = Duration::from_secs(5);
+/// How much later than the other hooks of its pod that of `ovs-vswitchd` may begin on a busy node.
+/// This leaves a daemon that stops alone time to exit within the default grace period of 30 s.
+const SWITCH_HOOK_TIMEOUT: Duration = Duration::from_secs(20);
 /// Neither a released lock nor an exiting daemon causes an inotify event.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The largest `--move-timeout`.
@@ -174,12 +177,12 @@ fn is_switch_stopping(node: &LocalNode) -> bool {
 }
 
 /// Waits until `ovs-vswitchd` has exited, or its hook has not been running for
-/// [`HOOK_START_TIMEOUT`]. In that case, only the caller's container is being stopped.
+/// [`SWITCH_HOOK_TIMEOUT`]. In that case, only the caller's container is being stopped.
 pub(crate) async fn wait_for_switch(node: &LocalNode) {
     let deadline = Instant::now() + Duration::from_secs(MAX_MOVE_SECONDS.into());
     let mut hook_seen_at = Instant::now();
 
-    while node.is_running(Daemon::OvsVswitchd) && hook_seen_at.elapsed() < HOOK_START_TIMEOUT {
+    while node.is_running(Daemon::OvsVswitchd) && hook_seen_at.elapsed() < SWITCH_HOOK_TIMEOUT {
         if is_switch_stopping(node) {
             hook_seen_at = Instant::now().min(deadline);
         }

@@ -23,6 +23,10 @@ setup_file() { deploy_for_guide; }
   assert_output_matches 'the connections were transferred' 'node-a: transferred [1-9]' \
     event_messages ConnectionsTransferred
   assert_clean_stops
+  # A node that has lost the rules of its provider bridge still forwards.
+  for node in $LAB_NODES; do
+    assert_output_matches "$node reports no problem" '^True' node_condition "$node" ChecksPassed
+  done
 }
 
 @test "uplink failure moves traffic away and back" {

@@ -21,7 +21,8 @@ pub const CONTROLLER: &str = "ovn-controller";
 
 const BINARY: &str = env!("CARGO_BIN_EXE_ovn-chassis");
 /// Long enough for a loaded machine. A passing test never reaches it.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
+/// Longer than the wait of a hook whose daemon stops alone.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The preStop script, installed the way the init container does it.

@@ -44,6 +44,28 @@ fn busy_switch_keeps_its_rules_and_tunnels() {
     });
 }
 
+/// The kubelet starts all hooks of a pod at once, but on a busy node they begin seconds apart.
+#[test]
+fn database_waits_for_a_late_hook_of_the_switch() {
+    let node = Node::new();
+    let mut database = start_database_behind_hook(&node);
+    node.vsctl("--no-wait add-br br-int -- add-br br-ex");
+    let mut old = start_switch(&node, "exec SWITCH", &[]);
+    ofctl(&node, &["add-flow", "br-ex", "priority=77,actions=drop"]);
+
+    let mut database_hook = spawn_pre_stop(&node, OVSDB);
+    std::thread::sleep(Duration::from_secs(10));
+    pre_stop(&node, VSWITCHD);
+    assert_eq!(database_hook.exit_code(), 0);
+    wait_for_exit(&node, OVSDB);
+    assert_eq!([old.terminate(), database.terminate()], [0, 0]);
+
+    let _database = start_database_behind_hook(&node);
+    let new = start_switch(&node, "exec SWITCH", &[]);
+    new.wait_for_log("bridge br-ex: restored");
+    assert!(ofctl(&node, &["dump-flows", "br-ex"]).contains("priority=77"));
+}
+
 /// The kubelet sends SIGTERM when the hook ends. A script's own `exit` could then override ours.
 #[test]
 fn hook_waits_for_a_busy_daemon_without_hook_start() {
