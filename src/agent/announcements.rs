@@ -6,7 +6,7 @@ use std::convert::Infallible;
 
 use anyhow::Context;
 use ovn_chassis_api::{ANNOUNCEMENT_LIFETIME, Announcement, OVNChassisNode};
-use ovn_chassis_ovsdb::{Condition, Operation, Outcome, Replica, View};
+use ovn_chassis_ovsdb::{Operation, Outcome, Replica, View};
 use ovn_chassis_runtime::k8s::{Cache, ObjectKey};
 use ovn_chassis_runtime::ops::format_error_chain;
 use tokio::sync::watch;
@@ -53,22 +53,29 @@ pub async fn announce_arrivals(
     }
 }
 
+/// A frame, and the name of the port through which it enters a provider bridge.
+type Entry<'a> = (&'a str, Vec<u8>);
+
 async fn announce(dirs: &RunDirs, view: &View, announcements: BTreeSet<Announcement>) {
-    let mut frames: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    let Some(replica) = view.current().filter(|_| !announcements.is_empty()) else {
+        return;
+    };
+    // One deadline for all networks: a late frame would draw the traffic of a port that has left.
+    let deadline = Instant::now() + ANNOUNCEMENT_LIFETIME;
+
+    let ports = find_patch_ports(&replica);
+    let mut bridges: BTreeMap<_, Vec<Entry>> = BTreeMap::new();
     for announcement in &announcements {
-        let network = frames.entry(&announcement.localnet_port).or_default();
-        network.extend(build_frame(announcement));
+        if let Some(port) = ports.get(announcement.localnet_port.as_str()) {
+            let entry = build_frame(announcement).map(|frame| (port.name, frame));
+            bridges.entry(port.bridge).or_default().extend(entry);
+        }
     }
 
-    for (localnet_port, frames) in frames {
-        let find = |replica: &Replica| find_patch_port(replica, localnet_port);
-        let Some(port) = view.current().and_then(|replica| find(&replica)) else {
-            continue;
-        };
-        let count = frames.len();
-        let bridge = &port.bridge;
-        match send(dirs, &port, &frames).await {
-            Ok(()) => tracing::info!("announced {count} MAC addresses on {bridge}"),
+    for (bridge, entries) in bridges {
+        let count = entries.len();
+        match send(dirs, bridge, &entries, deadline).await {
+            Ok(sent) => tracing::info!("announced {sent} MAC addresses on {bridge}"),
             Err(error) => {
                 let error = format_error_chain(error.as_ref());
                 tracing::warn!("cannot announce {count} MAC addresses on {bridge}: {error}");
@@ -78,46 +85,60 @@ async fn announce(dirs: &RunDirs, view: &View, announcements: BTreeSet<Announcem
 }
 
 /// The end of a patch from the integration bridge that is on a provider bridge.
-struct PatchPort {
-    bridge: String,
-    name: String,
+struct PatchPort<'a> {
+    bridge: &'a str,
+    name: &'a str,
 }
 
-/// See `external_ids:ovn-localnet-port` in ovn-controller(8).
-fn find_patch_port(replica: &Replica, localnet_port: &str) -> Option<PatchPort> {
-    let integration = integration_bridge(replica.table("Open_vSwitch").values().next()?);
-    replica.table("Bridge").values().find_map(|row| {
-        let bridge = row.text("name").ok().filter(|name| *name != integration)?;
-        let ids = row.uuids("ports").ok()?.into_iter();
-        let port = ids.filter_map(|id| replica.row("Port", id)).find(|port| {
-            let owner = port.map_entry("external_ids", "ovn-localnet-port");
-            owner.ok().flatten() == Some(localnet_port)
-        })?;
-        Some(PatchPort {
-            bridge: bridge.to_owned(),
-            name: port.text("name").ok()?.to_owned(),
+/// Returns the ports by their `external_ids:ovn-localnet-port`. See ovn-controller(8).
+fn find_patch_ports(replica: &Replica) -> BTreeMap<&str, PatchPort<'_>> {
+    let settings = replica.table("Open_vSwitch").values().next();
+    let integration = settings.map(|row| integration_bridge(row));
+    let bridges = replica.table("Bridge").values().filter_map(|row| {
+        let name = row.text("name").ok()?;
+        (Some(name) != integration).then_some((name, row.uuids("ports").ok()?))
+    });
+    let ports = bridges.flat_map(|(bridge, ids)| {
+        ids.into_iter().filter_map(move |id| {
+            let port = replica.row("Port", id)?;
+            let owner = port.map_entry("external_ids", "ovn-localnet-port").ok()??;
+            let name = port.text("name").ok()?;
+            Some((owner, PatchPort { bridge, name }))
         })
-    })
+    });
+    ports.collect()
 }
 
 /// The frames enter the provider bridge through the patch port, like those of the router. The bridge
 /// has learned these addresses on its uplink, and would otherwise drop the traffic that arrives.
-async fn send(dirs: &RunDirs, port: &PatchPort, frames: &[Vec<u8>]) -> anyhow::Result<()> {
-    let deadline = Instant::now() + ANNOUNCEMENT_LIFETIME;
-    let has_name = vec![Condition::equals("name", port.name.as_str())];
-    let query = [Operation::select("Interface", has_name, &["ofport"])];
+/// Returns the number of frames that were sent.
+async fn send(
+    dirs: &RunDirs,
+    bridge: &str,
+    entries: &[Entry<'_>],
+    deadline: Instant,
+) -> anyhow::Result<usize> {
+    let query = [Operation::select("Interface", vec![], &["name", "ofport"])];
     let outcomes = transact(&dirs.db_socket(), &query, ANNOUNCEMENT_LIFETIME).await?;
-    let mut rows = outcomes.iter().flat_map(Outcome::rows);
-    let number = rows.find_map(|row| row.optional_integer("ofport").ok()?);
-    let number = number.context("the patch port has no OpenFlow port number")?;
+    let rows = outcomes.iter().flat_map(Outcome::rows);
+    let numbers = BTreeMap::from_iter(rows.filter_map(|row| {
+        // An interface that the switch could not create has -1.
+        let number = row.optional_integer("ofport").ok()?.filter(|n| *n > 0)?;
+        Some((row.text("name").ok()?, number))
+    }));
+    // A port without a number carries no traffic yet, and must not hold up the other networks.
+    let frames: Vec<_> = entries
+        .iter()
+        .filter_map(|(port, frame)| Some((*numbers.get(port)?, frame.as_slice())))
+        .collect();
 
     let bridges = fetch_bridges(dirs).await?;
-    let bridge = bridges.iter().find(|bridge| bridge.name == port.bridge);
+    let bridge = bridges.iter().find(|known| known.name == bridge);
     let switch = Switch::new(dirs, bridge.context("the bridge is gone")?, deadline);
     for burst in frames.chunks(MAX_BURST) {
-        switch.inject_frames(number, burst).await?;
+        switch.inject_frames(burst).await?;
     }
-    Ok(())
+    Ok(frames.len())
 }
 
 /// Returns `None` if the address or the VLAN ID is invalid.

@@ -283,11 +283,11 @@ impl<'a> Switch<'a> {
         Ok(rejections)
     }
 
-    /// Submits Ethernet frames to the flow table, as if they had arrived on the OpenFlow port
-    /// `in_port`. The bridge must accept OpenFlow 1.3 or later.
-    pub async fn inject_frames(&self, in_port: i64, frames: &[Vec<u8>]) -> Result<(), RunError> {
+    /// Submits Ethernet frames to the flow table, each as if it had arrived on the OpenFlow port
+    /// with the given number. The bridge must accept OpenFlow 1.3 or later.
+    pub async fn inject_frames(&self, frames: &[(i64, &[u8])]) -> Result<(), RunError> {
         let mut lines = String::new();
-        for frame in frames {
+        for (in_port, frame) in frames {
             let packet = String::from_iter(frame.iter().map(|byte| format!("{byte:02x}")));
             lines += &format!("packet-out in_port={in_port} packet={packet} actions=table\n");
         }
