@@ -4,7 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
+use futures::future::join_all;
 use ovn_chassis_api::{ANNOUNCEMENT_LIFETIME, Announcement, OVNChassisNode};
 use ovn_chassis_ovsdb::{Operation, Outcome, Replica, View};
 use ovn_chassis_runtime::k8s::{Cache, ObjectKey};
@@ -41,12 +42,12 @@ pub async fn announce_arrivals(
         changed.mark_unchanged();
         if let Some(node) = cache.get(key) {
             let listed = &node.lifecycle().placement.announcements;
-            let listed = BTreeSet::from_iter(listed.iter().cloned());
             // Skip the first list. A controller that has stopped may have left it behind, and the
             // ports may have moved elsewhere since.
-            let previous = known.as_ref().unwrap_or(&listed);
-            announce(dirs, &view, &listed - previous).await;
-            known = Some(listed);
+            if let Some(previous) = known.replace(listed.iter().cloned().collect()) {
+                let added = Vec::from_iter(listed.iter().filter(|a| !previous.contains(a)));
+                announce(dirs, &view, &added).await;
+            }
         }
         // The sender outlives this loop, so `changed` cannot fail.
         let _ = changed.changed().await;
@@ -56,7 +57,8 @@ pub async fn announce_arrivals(
 /// A frame, and the name of the port through which it enters a provider bridge.
 type Entry<'a> = (&'a str, Vec<u8>);
 
-async fn announce(dirs: &RunDirs, view: &View, announcements: BTreeSet<Announcement>) {
+/// Keeps the order of the list, which has the gateway ports first.
+async fn announce(dirs: &RunDirs, view: &View, announcements: &[&Announcement]) {
     let Some(replica) = view.current().filter(|_| !announcements.is_empty()) else {
         return;
     };
@@ -65,23 +67,24 @@ async fn announce(dirs: &RunDirs, view: &View, announcements: BTreeSet<Announcem
 
     let ports = find_patch_ports(&replica);
     let mut bridges: BTreeMap<_, Vec<Entry>> = BTreeMap::new();
-    for announcement in &announcements {
+    for announcement in announcements {
         if let Some(port) = ports.get(announcement.localnet_port.as_str()) {
             let entry = build_frame(announcement).map(|frame| (port.name, frame));
             bridges.entry(port.bridge).or_default().extend(entry);
         }
     }
 
-    for (bridge, entries) in bridges {
+    let sends = bridges.iter().map(|(bridge, entries)| async move {
         let count = entries.len();
-        match send(dirs, bridge, &entries, deadline).await {
-            Ok(sent) => tracing::info!("announced {sent} MAC addresses on {bridge}"),
+        match send(dirs, bridge, entries, deadline).await {
+            Ok(()) => tracing::info!("announced {count} MAC addresses on {bridge}"),
             Err(error) => {
                 let error = format_error_chain(error.as_ref());
                 tracing::warn!("cannot announce {count} MAC addresses on {bridge}: {error}");
             }
         }
-    }
+    });
+    join_all(sends).await;
 }
 
 /// The end of a patch from the integration bridge that is on a provider bridge.
@@ -111,13 +114,12 @@ fn find_patch_ports(replica: &Replica) -> BTreeMap<&str, PatchPort<'_>> {
 
 /// The frames enter the provider bridge through the patch port, like those of the router. The bridge
 /// has learned these addresses on its uplink, and would otherwise drop the traffic that arrives.
-/// Returns the number of frames that were sent.
 async fn send(
     dirs: &RunDirs,
     bridge: &str,
     entries: &[Entry<'_>],
     deadline: Instant,
-) -> anyhow::Result<usize> {
+) -> anyhow::Result<()> {
     let query = [Operation::select("Interface", vec![], &["name", "ofport"])];
     let outcomes = transact(&dirs.db_socket(), &query, ANNOUNCEMENT_LIFETIME).await?;
     let rows = outcomes.iter().flat_map(Outcome::rows);
@@ -138,7 +140,12 @@ async fn send(
     for burst in frames.chunks(MAX_BURST) {
         switch.inject_frames(burst).await?;
     }
-    Ok(frames.len())
+    let unsent = entries.len() - frames.len();
+    ensure!(
+        unsent == 0,
+        "the patch ports of {unsent} of them have no OpenFlow port number"
+    );
+    Ok(())
 }
 
 /// Returns `None` if the address or the VLAN ID is invalid.

@@ -39,18 +39,25 @@ impl Provider {
         self.fixture.world.merge_node_status(NODE, status);
     }
 
-    /// Counts the frames on the uplink by their source address, and by what follows it.
-    fn count_frames(&self, last_byte: u8, ethertypes: &[u8]) -> usize {
+    /// Returns the offsets in the uplink's capture of the frames with this source address, and with
+    /// these bytes after it.
+    fn find_frames(&self, last_byte: u8, ethertypes: &[u8]) -> Vec<usize> {
         let pattern = [&[0xff, 0x0a, 0, 0, 0, 0, last_byte], ethertypes].concat();
         let capture = self.fixture.world.node(NODE).dir.join("uplink.pcap");
         let frames = std::fs::read(capture).unwrap_or_default();
-        let windows = frames.windows(pattern.len());
-        windows.filter(|window| *window == pattern).count()
+        let offsets = 0..frames.len();
+        offsets
+            .filter(|at| frames[*at..].starts_with(&pattern))
+            .collect()
+    }
+
+    fn count_frames(&self, last_byte: u8) -> usize {
+        self.find_frames(last_byte, &[]).len()
     }
 
     fn wait_for_frame(&self, last_byte: u8, ethertypes: &[u8]) {
         poll_until_true(&format!("frame {last_byte}"), DEFAULT_TIMEOUT, || {
-            self.count_frames(last_byte, ethertypes) > 0
+            !self.find_frames(last_byte, ethertypes).is_empty()
         });
     }
 }
@@ -60,21 +67,22 @@ fn announcement(localnet_port: &str, last_byte: u8) -> Value {
 }
 
 #[test]
-fn each_announcement_leaves_through_the_uplink_once() {
+fn announcements_leave_through_the_uplink_once_and_in_order() {
     let provider = Provider::new("announce");
 
     let flat = announcement("provnet", 1);
     let invalid = json!({"localnetPort": "provnet", "mac": "0a:00"});
     let other_segment = announcement("elsewhere", 2);
     let tenant = announcement("tenant", 4);
-    provider.request(json!([flat, invalid, other_segment, tenant]));
+    provider.request(json!([tenant, flat, invalid, other_segment]));
     provider.wait_for_frame(1, &RARP);
     provider.wait_for_frame(4, &[0x81, 0, 0, 7, 0x80, 0x35]);
+    assert!(provider.find_frames(4, &[]) < provider.find_frames(1, &[]));
 
     let tagged = json!({"localnetPort": "provnet", "vlan": 300, "mac": "0a:00:00:00:00:03"});
     provider.request(json!([flat, tagged]));
     provider.wait_for_frame(3, &[0x81, 0, 0x01, 0x2c, 0x80, 0x35]);
-    assert_eq!([1, 2].map(|byte| provider.count_frames(byte, &[])), [1, 0]);
+    assert_eq!([1, 2].map(|byte| provider.count_frames(byte)), [1, 0]);
 }
 
 /// The port may have moved on by then, and the frame would draw its traffic to this gateway.
@@ -94,5 +102,5 @@ fn busy_switch_sends_no_expired_announcement() {
 
     provider.request(json!([announcement("provnet", 3)]));
     provider.wait_for_frame(3, &RARP);
-    assert_eq!([1, 2].map(|byte| provider.count_frames(byte, &[])), [0, 0]);
+    assert_eq!([1, 2].map(|byte| provider.count_frames(byte)), [0, 0]);
 }
