@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use futures::future::join_all;
 use ovn_chassis_api::{ANNOUNCEMENT_LIFETIME, Announcement, OVNChassisNode};
 use ovn_chassis_ovsdb::{Operation, Outcome, Replica, View};
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::gateway_probe::Mac;
 use crate::ovs::appctl::transact;
 use crate::ovs::datapath::integration_bridge;
-use crate::ovs::openflow::{Switch, fetch_bridges};
+use crate::ovs::openflow::{Bridge, Switch, fetch_bridges};
 use crate::ovs::rundir::RunDirs;
 
 /// A larger burst can overflow the socket of the userspace datapath.
@@ -46,7 +46,10 @@ pub async fn announce_arrivals(
             // ports may have moved elsewhere since.
             if let Some(previous) = known.replace(listed.iter().cloned().collect()) {
                 let added = Vec::from_iter(listed.iter().filter(|a| !previous.contains(a)));
-                announce(dirs, &view, &added).await;
+                if let Err(error) = announce(dirs, &view, &added).await {
+                    let error = format_error_chain(error.as_ref());
+                    tracing::warn!("cannot announce MAC addresses: {error}");
+                }
             }
         }
         // The sender outlives this loop, so `changed` cannot fail.
@@ -54,37 +57,41 @@ pub async fn announce_arrivals(
     }
 }
 
-/// A frame, and the name of the port through which it enters a provider bridge.
-type Entry<'a> = (&'a str, Vec<u8>);
-
 /// Keeps the order of the list, which has the gateway ports first.
-async fn announce(dirs: &RunDirs, view: &View, announcements: &[&Announcement]) {
+///
+/// The frames enter the provider bridge through the patch port, like those of the router. The bridge
+/// has learned these addresses on its uplink, and would otherwise drop the traffic that arrives.
+async fn announce(
+    dirs: &RunDirs,
+    view: &View,
+    announcements: &[&Announcement],
+) -> anyhow::Result<()> {
     let Some(replica) = view.current().filter(|_| !announcements.is_empty()) else {
-        return;
+        return Ok(());
     };
     // One deadline for all networks: a late frame would draw the traffic of a port that has left.
     let deadline = Instant::now() + ANNOUNCEMENT_LIFETIME;
-
     let ports = find_patch_ports(&replica);
-    let mut bridges: BTreeMap<_, Vec<Entry>> = BTreeMap::new();
+    let numbers = fetch_port_numbers(dirs).await?;
+
+    let mut frames: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for announcement in announcements {
-        if let Some(port) = ports.get(announcement.localnet_port.as_str()) {
-            let entry = build_frame(announcement).map(|frame| (port.name, frame));
-            bridges.entry(port.bridge).or_default().extend(entry);
+        // A port without a number carries no traffic yet, and must not hold up the other networks.
+        if let Some(port) = ports.get(announcement.localnet_port.as_str())
+            && let Some(number) = numbers.get(port.name)
+            && let Some(frame) = build_frame(announcement)
+        {
+            let bridge = frames.entry(port.bridge).or_default();
+            bridge.push((*number, frame));
         }
     }
 
-    let sends = bridges.iter().map(|(bridge, entries)| async move {
-        let count = entries.len();
-        match send(dirs, bridge, entries, deadline).await {
-            Ok(()) => tracing::info!("announced {count} MAC addresses on {bridge}"),
-            Err(error) => {
-                let error = format_error_chain(error.as_ref());
-                tracing::warn!("cannot announce {count} MAC addresses on {bridge}: {error}");
-            }
-        }
+    let bridges = fetch_bridges(dirs).await?;
+    let sends = bridges.iter().filter_map(|bridge| {
+        let frames = frames.get(bridge.name.as_str())?;
+        Some(send(dirs, bridge, frames, deadline))
     });
-    join_all(sends).await;
+    join_all(sends).await.into_iter().collect()
 }
 
 /// The end of a patch from the integration bridge that is on a provider bridge.
@@ -112,39 +119,31 @@ fn find_patch_ports(replica: &Replica) -> BTreeMap<&str, PatchPort<'_>> {
     ports.collect()
 }
 
-/// The frames enter the provider bridge through the patch port, like those of the router. The bridge
-/// has learned these addresses on its uplink, and would otherwise drop the traffic that arrives.
-async fn send(
-    dirs: &RunDirs,
-    bridge: &str,
-    entries: &[Entry<'_>],
-    deadline: Instant,
-) -> anyhow::Result<()> {
+/// Returns the OpenFlow port numbers by the name of the interface.
+async fn fetch_port_numbers(dirs: &RunDirs) -> anyhow::Result<BTreeMap<String, i64>> {
     let query = [Operation::select("Interface", vec![], &["name", "ofport"])];
     let outcomes = transact(&dirs.db_socket(), &query, ANNOUNCEMENT_LIFETIME).await?;
-    let rows = outcomes.iter().flat_map(Outcome::rows);
-    let numbers = BTreeMap::from_iter(rows.filter_map(|row| {
+    let numbers = outcomes.iter().flat_map(Outcome::rows).filter_map(|row| {
         // An interface that the switch could not create has -1.
         let number = row.optional_integer("ofport").ok()?.filter(|n| *n > 0)?;
-        Some((row.text("name").ok()?, number))
-    }));
-    // A port without a number carries no traffic yet, and must not hold up the other networks.
-    let frames: Vec<_> = entries
-        .iter()
-        .filter_map(|(port, frame)| Some((*numbers.get(port)?, frame.as_slice())))
-        .collect();
+        Some((row.text("name").ok()?.to_owned(), number))
+    });
+    Ok(numbers.collect())
+}
 
-    let bridges = fetch_bridges(dirs).await?;
-    let bridge = bridges.iter().find(|known| known.name == bridge);
-    let switch = Switch::new(dirs, bridge.context("the bridge is gone")?, deadline);
+async fn send(
+    dirs: &RunDirs,
+    bridge: &Bridge,
+    frames: &[(i64, Vec<u8>)],
+    deadline: Instant,
+) -> anyhow::Result<()> {
+    let switch = Switch::new(dirs, bridge, deadline);
+    let name = &bridge.name;
     for burst in frames.chunks(MAX_BURST) {
-        switch.inject_frames(burst).await?;
+        let result = switch.inject_frames(burst).await;
+        result.with_context(|| format!("bridge {name}"))?;
     }
-    let unsent = entries.len() - frames.len();
-    ensure!(
-        unsent == 0,
-        "the patch ports of {unsent} of them have no OpenFlow port number"
-    );
+    tracing::info!("announced {} MAC addresses on {name}", frames.len());
     Ok(())
 }
 

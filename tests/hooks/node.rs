@@ -20,8 +20,7 @@ pub const VSWITCHD: &str = "ovs-vswitchd";
 pub const CONTROLLER: &str = "ovn-controller";
 
 const BINARY: &str = env!("CARGO_BIN_EXE_ovn-chassis");
-/// Long enough for a loaded machine. A passing test never reaches it.
-/// Longer than the wait of a hook whose daemon stops alone.
+/// Longer than the wait of a hook whose daemon stops alone. A passing test never reaches it.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 

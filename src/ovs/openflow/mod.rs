@@ -285,7 +285,7 @@ impl<'a> Switch<'a> {
 
     /// Submits Ethernet frames to the flow table, each as if it had arrived on the OpenFlow port
     /// with the given number. The bridge must accept OpenFlow 1.3 or later.
-    pub async fn inject_frames(&self, frames: &[(i64, &[u8])]) -> Result<(), RunError> {
+    pub async fn inject_frames(&self, frames: &[(i64, Vec<u8>)]) -> Result<(), RunError> {
         let mut lines = String::new();
         for (in_port, frame) in frames {
             let packet = String::from_iter(frame.iter().map(|byte| format!("{byte:02x}")));
