@@ -17,6 +17,7 @@ NORTHBOUND = f"tcp:{CENTRAL_IP}:6641"
 SOUTHBOUND = f"tcp:{CENTRAL_IP}:6642"
 ACTIVE_PRIORITY = 100
 LOG_OPTIONS = "-vconsole:info -vsyslog:off"
+SWITCH_COMMAND = f"ovs-vswitchd --pidfile --disable-system {LOG_OPTIONS}"
 
 
 def mac_for(address):
@@ -250,7 +251,7 @@ class Cloud:
 def start_switch(host):
     start_database(host, "db", f"{os.environ['OVS_PKGDATADIR']}/vswitch.ovsschema")
     host.run("ovs-vsctl --no-wait init")
-    host.start("ovs-vswitchd", f"ovs-vswitchd --pidfile --disable-system {LOG_OPTIONS}")
+    host.start("ovs-vswitchd", SWITCH_COMMAND)
 
 
 def start_database(host, name, schema, *remotes):

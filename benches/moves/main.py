@@ -22,7 +22,7 @@ from statistics import mean
 
 import cluster
 import connections
-from cloud import ACTIVE_PRIORITY, Cloud
+from cloud import ACTIVE_PRIORITY, SWITCH_COMMAND, Cloud
 from failures import fail_gateway, fail_uplink
 from hosts import hide_namespaces, wait_until
 from traffic import Traffic
@@ -45,8 +45,29 @@ def move_with_ovn_chassis(cloud, binary, is_return):
     cloud.central.run(f"{binary} {command} {cloud.gateways[0].name} --timeout=0")
 
 
+def move_with_hook(cloud: Cloud, binary: str, is_return: bool) -> None:
+    """Runs the preStop hook of the first gateway's switch, and starts a new switch after it."""
+    if is_return:
+        return move_with_ovn_chassis(cloud, binary, is_return)
+
+    gateway = cloud.gateways[0]
+    switch = gateway.release("ovs-vswitchd")
+    gateway.environment["OVN_CHASSIS_RUN_DIR"] = gateway.directory / "agent"
+    start = time.time()
+    gateway.run(f"{binary} hook pre-stop ovs-vswitchd")
+    print(f"The hook took {time.time() - start:.1f} s, and left {cloud.count_ports(gateway)} ports")
+    wait_until("the switch to exit", lambda: switch.poll() is not None)
+    # Otherwise the ports would return before their gaps are measured.
+    move_with_ovn_chassis(cloud, binary, is_return)
+    gateway.start("ovs-vswitchd", f"{binary} hook start ovs-vswitchd -- {SWITCH_COMMAND}")
+
+
 BASELINES = {"one-transaction": move_in_one_transaction, "bfd-failover": fail_gateway}
-STRATEGIES = BASELINES | {"ovn-chassis": move_with_ovn_chassis, "uplink-failover": fail_uplink}
+STRATEGIES = BASELINES | {
+    "ovn-chassis": move_with_ovn_chassis,
+    "pod-stop": move_with_hook,
+    "uplink-failover": fail_uplink,
+}
 
 
 def wait_for_ports(cloud, gateways):
@@ -98,6 +119,8 @@ def parse_arguments():
     arguments = parser.parse_args()
     if arguments.routers < 2:
         parser.error("at least two routers are needed, one for each direction of the traffic")
+    if arguments.connections and "pod-stop" in arguments.strategies:
+        parser.error("pod-stop needs CONNECTIONS=0: a new switch cannot use a disguised datapath")
     return arguments
 
 

@@ -17,7 +17,7 @@ import sys
 import time
 from pathlib import Path
 
-from cloud import LOG_OPTIONS, Cloud
+from cloud import LOG_OPTIONS, SWITCH_COMMAND, Cloud
 from hosts import hide_namespaces, wait_until
 from main import AFTER_SECONDS, DIRECTIONS, wait_for_ports
 from traffic import Traffic
@@ -26,7 +26,7 @@ CONTROLLER = "ovn-controller"
 SWITCH = "ovs-vswitchd"
 COMMANDS = {
     CONTROLLER: f"ovn-controller --pidfile {LOG_OPTIONS}",
-    SWITCH: f"ovs-vswitchd --pidfile --disable-system {LOG_OPTIONS}",
+    SWITCH: SWITCH_COMMAND,
 }
 WAIT_BEFORE_CLEAR = "ovn-ofctrl-wait-before-clear"
 ROW = "{:28} {:>9} {:>9} {:>9} {:>9}"
