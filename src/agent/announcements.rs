@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 
-use anyhow::Context;
+use anyhow::{anyhow, ensure};
 use futures::future::join_all;
 use ovn_chassis_api::{ANNOUNCEMENT_LIFETIME, Announcement, OVNChassisNode};
 use ovn_chassis_ovsdb::{Operation, Outcome, Replica, View};
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::gateway_probe::Mac;
 use crate::ovs::appctl::transact;
 use crate::ovs::datapath::integration_bridge;
-use crate::ovs::openflow::{Bridge, Switch, fetch_bridges};
+use crate::ovs::openflow::{Switch, fetch_bridges};
 use crate::ovs::rundir::RunDirs;
 
 /// A larger burst can overflow the socket of the userspace datapath.
@@ -72,27 +72,41 @@ async fn announce(
     // One deadline for all networks: a late frame would draw the traffic of a port that has left.
     let deadline = Instant::now() + ANNOUNCEMENT_LIFETIME;
     let ports = find_patch_ports(&replica);
-    let numbers = fetch_port_numbers(dirs).await?;
-
-    let mut frames: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    let mut by_bridge: BTreeMap<_, Vec<Entry>> = BTreeMap::new();
     for announcement in announcements {
-        // A port without a number carries no traffic yet, and must not hold up the other networks.
         if let Some(port) = ports.get(announcement.localnet_port.as_str())
-            && let Some(number) = numbers.get(port.name)
             && let Some(frame) = build_frame(announcement)
         {
-            let bridge = frames.entry(port.bridge).or_default();
-            bridge.push((*number, frame));
+            let entries = by_bridge.entry(port.bridge).or_default();
+            entries.push((port.name, frame));
         }
     }
+    if by_bridge.is_empty() {
+        return Ok(());
+    }
 
-    let bridges = fetch_bridges(dirs).await?;
-    let sends = bridges.iter().filter_map(|bridge| {
-        let frames = frames.get(bridge.name.as_str())?;
-        Some(send(dirs, bridge, frames, deadline))
+    let numbers = &fetch_port_numbers(dirs).await?;
+    let bridges = &fetch_bridges(dirs).await?;
+    let sends = by_bridge.into_iter().map(|(name, entries)| async move {
+        let count = entries.len();
+        let result = match bridges.iter().find(|bridge| bridge.name == name) {
+            Some(bridge) => send(&Switch::new(dirs, bridge, deadline), entries, numbers).await,
+            None => Err(anyhow!("the bridge is gone")),
+        };
+        match result {
+            Ok(()) => tracing::info!("announced {count} MAC addresses on {name}"),
+            Err(error) => {
+                let error = format_error_chain(error.as_ref());
+                tracing::warn!("cannot announce all {count} MAC addresses on {name}: {error}");
+            }
+        }
     });
-    join_all(sends).await.into_iter().collect()
+    join_all(sends).await;
+    Ok(())
 }
+
+/// The name of the port through which a frame enters a provider bridge, and the frame.
+type Entry<'a> = (&'a str, Vec<u8>);
 
 /// The end of a patch from the integration bridge that is on a provider bridge.
 struct PatchPort<'a> {
@@ -132,18 +146,24 @@ async fn fetch_port_numbers(dirs: &RunDirs) -> anyhow::Result<BTreeMap<String, i
 }
 
 async fn send(
-    dirs: &RunDirs,
-    bridge: &Bridge,
-    frames: &[(i64, Vec<u8>)],
-    deadline: Instant,
+    switch: &Switch<'_>,
+    entries: Vec<Entry<'_>>,
+    numbers: &BTreeMap<String, i64>,
 ) -> anyhow::Result<()> {
-    let switch = Switch::new(dirs, bridge, deadline);
-    let name = &bridge.name;
+    let count = entries.len();
+    // A port without a number carries no traffic yet, and must not hold up the other networks.
+    let frames: Vec<_> = entries
+        .into_iter()
+        .filter_map(|(port, frame)| Some((*numbers.get(port)?, frame)))
+        .collect();
     for burst in frames.chunks(MAX_BURST) {
-        let result = switch.inject_frames(burst).await;
-        result.with_context(|| format!("bridge {name}"))?;
+        switch.inject_frames(burst).await?;
     }
-    tracing::info!("announced {} MAC addresses on {name}", frames.len());
+    let unsent = count - frames.len();
+    ensure!(
+        unsent == 0,
+        "{unsent} of them are for a patch port without an OpenFlow port number"
+    );
     Ok(())
 }
 

@@ -104,3 +104,31 @@ fn busy_switch_sends_no_expired_announcement() {
     provider.wait_for_frame(3, &RARP);
     assert_eq!([1, 2].map(|byte| provider.count_frames(byte)), [0, 0]);
 }
+
+#[test]
+fn every_bridge_with_an_unusable_patch_port_is_logged() {
+    let provider = Provider::new("announce-broken");
+    provider.fixture.vsctl(
+        "add-br br-other -- set Bridge br-other datapath_type=dummy \
+         -- add-port br-other broken -- set Interface broken type=unknown \
+         -- set Port broken external_ids:ovn-localnet-port=other \
+         -- set Interface patch2 type=unknown",
+    );
+    for interface in ["broken", "patch2"] {
+        let command = format!("wait-until Interface {interface} ofport=-1");
+        provider.fixture.vsctl(&command);
+    }
+
+    provider.request(json!([
+        announcement("other", 1),
+        announcement("tenant", 2),
+        announcement("provnet", 3)
+    ]));
+    provider.wait_for_frame(3, &RARP);
+    for bridge in ["br-other", "br-test"] {
+        let warning = format!("on {bridge}: 1 of them are for a patch port without an OpenFlow");
+        poll_until_true(&warning, DEFAULT_TIMEOUT, || {
+            provider.fixture.agent_log().contains(&warning)
+        });
+    }
+}
