@@ -16,7 +16,7 @@ CARGO_BENCHMARK = OVN_CHASSIS_TEST_BINARY=$(LAB_BINARY) $(CARGO_TEST)
 RUN_BENCHMARK = $(CARGO_BENCHMARK) --test process -- --ignored --nocapture
 SCRIPTS = $(shell git grep -lE '^.!/.*(bash|sh)$$' -- .ci benches hooks release tests ':!*.rs' ':!*.md')
 # The other Python files have no type annotations.
-PYTHON_SOURCES := $(addprefix benches/moves/,bare_metal.py connections.py failures.py)
+PYTHON_SOURCES := $(addprefix benches/moves/,bare_metal.py connections.py daemons.py failures.py)
 
 .PHONY: help demo test test-smoke test-full test-unit test-integration test-e2e test-upgrade \
 	test-neutron chaos model model-large fuzz bench bench-pod-replacement bench-transfer bench-moves \

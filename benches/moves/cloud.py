@@ -17,6 +17,7 @@ NORTHBOUND = f"tcp:{CENTRAL_IP}:6641"
 SOUTHBOUND = f"tcp:{CENTRAL_IP}:6642"
 ACTIVE_PRIORITY = 100
 LOG_OPTIONS = "-vconsole:info -vsyslog:off"
+CONTROLLER_COMMAND = f"ovn-controller --pidfile {LOG_OPTIONS}"
 SWITCH_COMMAND = f"ovs-vswitchd --pidfile --disable-system {LOG_OPTIONS}"
 
 
@@ -222,7 +223,7 @@ class Cloud:
             "ovn-remote-probe-interval=60000",
         ):
             host.run(f"ovs-vsctl set Open_vSwitch . external_ids:{setting}")
-        host.start("ovn-controller", f"ovn-controller --pidfile {LOG_OPTIONS}")
+        host.start("ovn-controller", CONTROLLER_COMMAND)
         self.central.run(f"ovn-sbctl wait-until Chassis {name}")
         return host
 

@@ -22,7 +22,8 @@ from statistics import mean
 
 import cluster
 import connections
-from cloud import ACTIVE_PRIORITY, SWITCH_COMMAND, Cloud
+from cloud import ACTIVE_PRIORITY, Cloud
+from daemons import SWITCH, start_daemon, stop_daemon
 from failures import fail_gateway, fail_uplink
 from hosts import hide_namespaces, wait_until
 from traffic import Traffic
@@ -51,15 +52,12 @@ def move_with_hook(cloud: Cloud, binary: str, is_return: bool) -> None:
         return move_with_ovn_chassis(cloud, binary, is_return)
 
     gateway = cloud.gateways[0]
-    switch = gateway.release("ovs-vswitchd")
     gateway.environment["OVN_CHASSIS_RUN_DIR"] = gateway.directory / "agent"
-    start = time.time()
-    gateway.run(f"{binary} hook pre-stop ovs-vswitchd")
-    print(f"The hook took {time.time() - start:.1f} s, and left {cloud.count_ports(gateway)} ports")
-    wait_until("the switch to exit", lambda: switch.poll() is not None)
+    seconds = stop_daemon(gateway, binary, SWITCH)
+    print(f"The hook took {seconds:.1f} s, and left {cloud.count_ports(gateway)} ports")
     # Otherwise the ports would return before their gaps are measured.
     move_with_ovn_chassis(cloud, binary, is_return)
-    gateway.start("ovs-vswitchd", f"{binary} hook start ovs-vswitchd -- {SWITCH_COMMAND}")
+    start_daemon(gateway, binary, SWITCH)
 
 
 BASELINES = {"one-transaction": move_in_one_transaction, "bfd-failover": fail_gateway}
@@ -159,6 +157,8 @@ def main():
     # The baselines run first, because ovn-chassis would announce the ports that they move.
     measure_all(strategy for strategy in arguments.strategies if strategy in BASELINES)
     cluster.install(cloud, arguments.binary, has_transfers=arguments.connections > 0)
+    # The agents' first settings make every chassis recompute its flows.
+    wait_for_ports(cloud, cloud.gateways[:1])
     time.sleep(AFTER_SECONDS)
     measure_all(strategy for strategy in arguments.strategies if strategy not in BASELINES)
 

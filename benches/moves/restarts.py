@@ -17,17 +17,12 @@ import sys
 import time
 from pathlib import Path
 
-from cloud import LOG_OPTIONS, SWITCH_COMMAND, Cloud
+from cloud import Cloud
+from daemons import CONTROLLER, SWITCH, start_daemon, stop_daemon
 from hosts import hide_namespaces, wait_until
 from main import AFTER_SECONDS, DIRECTIONS, wait_for_ports
 from traffic import Traffic
 
-CONTROLLER = "ovn-controller"
-SWITCH = "ovs-vswitchd"
-COMMANDS = {
-    CONTROLLER: f"ovn-controller --pidfile {LOG_OPTIONS}",
-    SWITCH: SWITCH_COMMAND,
-}
 WAIT_BEFORE_CLEAR = "ovn-ofctrl-wait-before-clear"
 ROW = "{:28} {:>9} {:>9} {:>9} {:>9}"
 
@@ -46,19 +41,10 @@ class Gateway:
         self.snapshot = state / "flows"
 
     def start(self, daemon, with_hook):
-        hook = f"{self.binary} hook start {daemon} -- " if with_hook else ""
-        self.host.start(daemon, hook + COMMANDS[daemon])
+        start_daemon(self.host, self.binary, daemon, with_hook)
 
     def stop(self, daemon):
-        """Returns the seconds that the preStop hook took."""
-        process = self.host.release(daemon)
-        start = time.time()
-        self.host.run(f"{self.binary} hook pre-stop {daemon}")
-        seconds = time.time() - start
-        wait_until("the exit", lambda: not (self.host.directory / f"{daemon}.pid").exists())
-        process.terminate()
-        process.wait()
-        return seconds
+        return stop_daemon(self.host, self.binary, daemon)
 
     def count_flows(self):
         """Counts those of all bridges, which is cheap. Returns 0 while there is no switch."""
