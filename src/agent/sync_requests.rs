@@ -14,6 +14,7 @@ use tokio::sync::watch;
 
 use super::gateway_probe::history::{GatewayProbeResult, GatewayProbeResults};
 use crate::host::daemon::Daemon;
+use crate::ovs::appctl::ControllerUsage;
 use crate::ovs::rundir::RunDirs;
 
 /// How long the daemons must keep responding, and how long one response may take.
@@ -78,6 +79,19 @@ async fn recompute(dirs: &RunDirs) {
     }
 }
 
+async fn wait_until_idle(dirs: &RunDirs) {
+    while is_sending_flows(dirs).await || !keeps_responding(dirs).await {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Both daemons respond promptly while the switch receives a large bundle. But `ovn-controller`
+/// postpones its recomputes until then, and with them its claims (`ofctrl_has_backlog`).
+async fn is_sending_flows(dirs: &RunDirs) -> bool {
+    let request = Daemon::OvnController.call_any_instance(dirs, "memory/show", REQUEST_TIMEOUT);
+    ControllerUsage::parse(&request.await.unwrap_or_default()).is_sending
+}
+
 /// A daemon serves its control socket only between two iterations of its main loop. An
 /// `ovn-controller` that is not running or not connected would miss the move, which the last report
 /// may not show yet.
@@ -85,8 +99,8 @@ async fn recompute(dirs: &RunDirs) {
 /// `ovs-vswitchd` can lag far behind it: it flushes a conntrack zone for each port that has moved,
 /// which walks the whole table. Only the time of its response matters here, because a failure is
 /// reported as `OVSReady`.
-async fn wait_until_idle(dirs: &RunDirs) {
-    let mut idle_since = Instant::now();
+async fn keeps_responding(dirs: &RunDirs) -> bool {
+    let idle_since = Instant::now();
     loop {
         let sent_at = Instant::now();
         let request =
@@ -96,9 +110,10 @@ async fn wait_until_idle(dirs: &RunDirs) {
         let _ = request.await;
 
         if !is_connected || sent_at.elapsed() >= IDLE_PERIOD {
-            idle_since = Instant::now();
-        } else if idle_since.elapsed() >= IDLE_PERIOD {
-            return;
+            return false;
+        }
+        if idle_since.elapsed() >= IDLE_PERIOD {
+            return true;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -64,6 +64,8 @@ pub struct ControllerUsage {
     pub has_installed: bool,
     /// The switch has yet to acknowledge some of them.
     pub has_backlog: bool,
+    /// The socket to the switch is full, so it has yet to send some of them.
+    pub is_sending: bool,
     /// A logical switch or router has a port or a gateway on this chassis.
     pub has_datapaths: bool,
 }
@@ -75,6 +77,7 @@ impl ControllerUsage {
             desired_flows_kib: find_count(output, "ofctrl_desired_flow_usage-KB:"),
             has_installed: find_count(output, "ofctrl_installed_flow_usage-KB:").is_some(),
             has_backlog: find_count(output, "oflow_update_usage-KB:").is_some(),
+            is_sending: find_count(output, "ofctrl_rconn_packet_counter-KB:").is_some(),
             has_datapaths: find_count(output, "local_datapath_usage-KB:").is_some(),
         }
     }
